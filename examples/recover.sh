@@ -17,7 +17,7 @@ source "$(dirname "${BASH_SOURCE[0]}")/clerks.sh"
 refused() {
   printf '$ drachma %s\n' "$*"
   ! timeout 60 "$program" "$@" 2>&1 | tee refused.txt || fail "drachma $* has succeeded"
-  grep -q docs/guides/recover.md refused.txt || fail "drachma $* does not point to the runbook"
+  grep -q docs/operations/recover.md refused.txt || fail "drachma $* does not point to the runbook"
 }
 
 {

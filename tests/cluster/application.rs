@@ -1,4 +1,4 @@
-//! The Rust code of `docs/guides/test-an-application.md`.
+//! The Rust code of `docs/guides/http.md#test-an-application`.
 
 use std::error::Error;
 use std::process::Command;

@@ -30,8 +30,8 @@ impl Rig {
     }
 
     fn backup_json(&self, arguments: &str) -> Value {
-        let said = self.says(0, &format!("backup {arguments} --output json"));
-        serde_json::from_str(said.lines().next().unwrap()).unwrap()
+        let output = self.says(0, &format!("backup {arguments} --output json"));
+        serde_json::from_str(output.lines().next().unwrap()).unwrap()
     }
 }
 
@@ -54,40 +54,40 @@ fn metric(port: u16, name: &str) -> f64 {
     value.map_or(0.0, |value| value.parse().unwrap())
 }
 
-/// A command of the rig, run by another program.
-fn under(rig: &Rig, program: &[&str], line: &str) -> Command {
-    let inner = rig.command(&line.split(' ').collect::<Vec<_>>());
+/// A command of the test cluster, run by another program.
+fn under(cluster: &Rig, program: &[&str], line: &str) -> Command {
+    let inner = cluster.command(&line.split(' ').collect::<Vec<_>>());
     let mut command = Command::new(program[0]);
     command.args(&program[1..]).arg(inner.get_program()).args(inner.get_args()).args(["--timeout", "30s"]);
-    command.current_dir(&rig.scratch.0).stdin(Stdio::null());
+    command.current_dir(&cluster.scratch.0).stdin(Stdio::null());
     command
 }
 
 #[test]
 fn a_continuous_backup_misses_an_object_and_stores_what_it_has_when_it_is_stopped() {
-    let rig = Rig::start("backup-follow", &configuration(1, &[&[1], &[1]]));
+    let cluster = Rig::start("backup-follow", &configuration(1, &[&[1], &[1]]));
     let taken = ports::take(1, drachma::id::random().unwrap() as u64).unwrap();
     let port = taken.ports[0];
-    let [log, first, aside] = ["log", "b/changes/000000000001", "aside"].map(|it| rig.scratch.0.join(it));
-    let said = || fs::read_to_string(&log).unwrap();
+    let [log, first, aside] = ["log", "b/changes/000000000001", "aside"].map(|name| cluster.scratch.0.join(name));
+    let logged = || fs::read_to_string(&log).unwrap();
     let start = |program: &[&str], line: &str| {
         let file = File::create(&log).unwrap();
-        Running(under(&rig, program, line).stdout(file.try_clone().unwrap()).stderr(file).spawn().unwrap())
+        Running(under(&cluster, program, line).stdout(file.try_clone().unwrap()).stderr(file).spawn().unwrap())
     };
     let mut paid = 0;
     let follow = format!("backup b --follow --metrics 127.0.0.1:{port}");
     let mut pay = || {
         paid += 1;
-        rig.pay_across(paid..paid + 1);
+        cluster.pay_across(paid..paid + 1);
         paid as u64
     };
     let mut stop = |mut follower: Running, process: Pid, signal| {
         let paid = pay();
         kill_process(process, signal).unwrap();
-        assert_eq!(follower.status(), Some(0), "{}", said());
-        let verified = rig.backup_json("verify b");
+        assert_eq!(follower.status(), Some(0), "{}", logged());
+        let verified = cluster.backup_json("verify b");
         assert_eq!(verified["transactions"], paid);
-        assert!(said().contains(verified["hash"].as_str().unwrap()), "{}", said());
+        assert!(logged().contains(verified["hash"].as_str().unwrap()), "{}", logged());
     };
     let has_stored = || until("the backup has stored its check", || metric(port, "bytes_total") > 0.0);
 
@@ -95,10 +95,10 @@ fn a_continuous_backup_misses_an_object_and_stores_what_it_has_when_it_is_stoppe
     has_stored();
     fs::rename(&first, &aside).unwrap();
     // The cluster is idle, so no write notices it.
-    until("the object is missed", || said().contains("000000000001 is missing"));
+    until("the object is missed", || logged().contains("000000000001 is missing"));
     assert!(metric(port, "age_seconds") >= 5.0);
     fs::rename(&aside, &first).unwrap();
-    until("the backup is current again", || said().contains("there again") && metric(port, "age_seconds") < 5.0);
+    until("the backup is current again", || logged().contains("there again") && metric(port, "age_seconds") < 5.0);
     let process = Pid::from_child(&follower.0);
     stop(follower, process, Signal::INT);
 
@@ -117,18 +117,18 @@ fn a_continuous_backup_misses_an_object_and_stores_what_it_has_when_it_is_stoppe
             ("log n1 --follow", Signal::INT, 130),
         ] {
             let mut command = start(&unshare, line);
-            until("the command prints", || !said().is_empty());
+            until("the command prints", || !logged().is_empty());
             kill_process(first_process(&command), signal).unwrap();
             assert_eq!(command.status(), Some(status), "{line}");
         }
     }
-    files_with_books_are_private(&rig);
+    files_with_books_are_private(&cluster);
 }
 
-fn files_with_books_are_private(rig: &Rig) {
+fn files_with_books_are_private(cluster: &Rig) {
     let permissive = ["sh", "-c", r#"umask 0 && exec "$@""#, "sh"];
-    rig.scratch.file("rows.csv", "from,to,amount\n1,2,1\n");
-    rig.scratch.file("page.html", "");
+    cluster.scratch.file("rows.csv", "from,to,amount\n1,2,1\n");
+    cluster.scratch.file("page.html", "");
     let nested = ["new", "new/b", "new/b/founding", "new/b/changes", "new/b/changes/000000000001"];
     for (line, paths) in [
         ("backup new/b", &nested[..]),
@@ -137,89 +137,89 @@ fn files_with_books_are_private(rig: &Rig) {
         ("reshard export plan", &["plan"]),
         ("run rows.csv --run-id r --history history", &["history"]),
     ] {
-        let output = under(rig, &permissive, line).output().unwrap();
+        let output = under(cluster, &permissive, line).output().unwrap();
         assert!(output.status.success(), "{line}: {}", text(&output.stderr));
         for path in paths {
-            assert_eq!(rig.scratch.0.join(path).metadata().unwrap().permissions().mode() & 0o077, 0, "{path}");
+            assert_eq!(cluster.scratch.0.join(path).metadata().unwrap().permissions().mode() & 0o077, 0, "{path}");
         }
     }
 }
 
 #[test]
 fn a_backup_is_continued_over_a_failover_and_any_damage_is_named() {
-    let mut rig = Rig::small("backup");
-    rig.scratch.file("key", &"0f".repeat(32));
-    rig.scratch.file("wrong", &"f0".repeat(32));
-    rig.pay_across(1..101);
-    rig.says(0, "kv put greeting hello");
-    rig.must_commit(hold(transfer(1 << 100, 500, 1500, 3)));
-    rig.says(1, "transfer 501 1501 11");
-    rig.says(0, "ledger define EUR --number 978 --scale 2");
-    rig.says(0, "account create a b --ledger EUR --rule none");
-    rig.says(0, "pay a b 1.00 --ledger EUR --name order-1");
-    rig.says(0, "backup b --key key");
-    let leader = rig.await_leader(GroupId(1), None);
-    rig.cluster.kill(leader).unwrap();
-    rig.pay_across(101..151);
-    let last = rig.backup_json("b --key key");
-    let verified = rig.backup_json("verify b --key key");
+    let mut cluster = Rig::small("backup");
+    cluster.scratch.file("key", &"0f".repeat(32));
+    cluster.scratch.file("wrong", &"f0".repeat(32));
+    cluster.pay_across(1..101);
+    cluster.says(0, "kv put greeting hello");
+    cluster.must_commit(hold(transfer(1 << 100, 500, 1500, 3)));
+    cluster.says(1, "transfer 501 1501 11");
+    cluster.says(0, "ledger define EUR --number 978 --scale 2");
+    cluster.says(0, "account create a b --ledger EUR --rule none");
+    cluster.says(0, "pay a b 1.00 --ledger EUR --name order-1");
+    cluster.says(0, "backup b --key key");
+    let leader = cluster.await_leader(GroupId(1), None);
+    cluster.cluster.kill(leader).unwrap();
+    cluster.pay_across(101..151);
+    let last = cluster.backup_json("b --key key");
+    let verified = cluster.backup_json("verify b --key key");
     assert_eq!((&verified["hash"], &verified["checks"]), (&last["hash"], &2.into()));
     let sums = verified["ledgers"].as_array().unwrap().iter().find(|sums| sums["ledger"] == "1").unwrap();
     assert_eq!((&sums["debits"], &sums["held"]), (&"20150".into(), &"3".into()));
 
-    rig.expect(2, "backup verify b", "is encrypted");
-    rig.expect(2, "backup verify b --key wrong", "another key");
-    rig.expect(2, "backup b --key wrong", "another key");
-    rig.expect(2, "backup verify nowhere", "there is no backup");
-    rig.says(0, "backup other --key key");
-    let [first, foreign] = ["b", "other"].map(|it| rig.scratch.0.join(it).join("changes/000000000001"));
+    cluster.expect(2, "backup verify b", "is encrypted");
+    cluster.expect(2, "backup verify b --key wrong", "another key");
+    cluster.expect(2, "backup b --key wrong", "another key");
+    cluster.expect(2, "backup verify nowhere", "there is no backup");
+    cluster.says(0, "backup other --key key");
+    let [first, foreign] = ["b", "other"].map(|name| cluster.scratch.0.join(name).join("changes/000000000001"));
     let mut bytes = fs::read(&first).unwrap();
     bytes[100] ^= 1;
     fs::write(&first, bytes).unwrap();
-    rig.expect(1, "backup verify b --key key", "b/changes/000000000001 is damaged");
-    rig.expect(1, "backup b --key key", "b/changes/000000000001 is damaged");
+    cluster.expect(1, "backup verify b --key key", "b/changes/000000000001 is damaged");
+    cluster.expect(1, "backup b --key key", "b/changes/000000000001 is damaged");
     fs::copy(foreign, &first).unwrap();
-    rig.expect(1, "backup verify b --key key", "belongs to another backup");
+    cluster.expect(1, "backup verify b --key key", "belongs to another backup");
     fs::remove_file(&first).unwrap();
-    rig.expect(1, "backup verify b --key key", "b/changes/000000000001 is missing");
-    rig.expect(1, "backup b --key key", "is missing");
+    cluster.expect(1, "backup verify b --key key", "b/changes/000000000001 is missing");
+    cluster.expect(1, "backup b --key key", "is missing");
 }
 
 #[test]
 fn two_writers_make_one_chain_and_another_cluster_is_refused() {
-    let rig = Rig::small("backup-writers");
-    rig.pay_across(1..101);
-    let writers = [(); 3].map(|()| rig.spawn("backup b --timeout 30s"));
-    rig.pay_across(101..201);
+    let cluster = Rig::small("backup-writers");
+    cluster.pay_across(1..101);
+    let writers = [(); 3].map(|()| cluster.spawn("backup b --timeout 30s"));
+    cluster.pay_across(101..201);
     for writer in writers {
         let output = writer.wait_with_output().unwrap();
         assert!(output.status.success(), "{}", text(&output.stderr));
     }
-    rig.says(0, "backup b");
-    let verified = rig.backup_json("verify b");
+    cluster.says(0, "backup b");
+    let verified = cluster.backup_json("verify b");
     assert_eq!((&verified["transactions"], &verified["checks"]), (&200.into(), &4.into()));
 
     let other = Rig::start("backup-other", &configuration(1, &[&[1], &[1]]));
-    other.expect(2, &format!("backup {}", rig.scratch.path("b")), "has a backup of cluster");
-    b14_every_object_and_its_name_are_synced(&other);
+    other.expect(2, &format!("backup {}", cluster.scratch.path("b")), "has a backup of cluster");
+    every_object_and_its_name_are_synced(&other);
     a_full_store_keeps_what_it_has(&other);
 }
 
-fn b14_every_object_and_its_name_are_synced(rig: &Rig) {
+fn every_object_and_its_name_are_synced(cluster: &Rig) {
     let strace = || {
         let mut command = Command::new("strace");
         command
             .args(["-f", "-y", "-o", "calls", "-e", "trace=fsync,fdatasync,link,linkat"])
-            .current_dir(&rig.scratch.0);
+            .current_dir(&cluster.scratch.0);
         command
     };
-    if !strace().arg("true").output().is_ok_and(|it| it.status.success()) {
+    if !strace().arg("true").output().is_ok_and(|output| output.status.success()) {
         return skip("tracing the syncs of a backup needs strace, and the right to use it");
     }
-    let backup = rig.command(&["backup", "new/synced", "--timeout", "30s"]);
+    let backup = cluster.command(&["backup", "new/synced", "--timeout", "30s"]);
     let output = strace().arg(backup.get_program()).args(backup.get_args()).output().unwrap();
     assert!(output.status.success(), "{output:?}");
-    let calls = fs::read_to_string(rig.scratch.0.join("calls")).unwrap();
+    let calls = fs::read_to_string(cluster.scratch.0.join("calls")).unwrap();
     let mut lines = calls.lines();
     for (call, path) in [
         ("sync(", "/new>"),
@@ -236,53 +236,53 @@ fn b14_every_object_and_its_name_are_synced(rig: &Rig) {
     // As on FAT, and on many SMB and FUSE mounts.
     for error in ["EPERM", "EOPNOTSUPP"] {
         let inject = format!("--inject=link,linkat:error={error}");
-        let output = under(rig, &["strace", "-f", "-o", "calls", "--trace=link,linkat", &inject], "backup share")
+        let output = under(cluster, &["strace", "-f", "-o", "calls", "--trace=link,linkat", &inject], "backup share")
             .output()
             .unwrap();
         assert!(output.status.success(), "{output:?}");
-        assert!(fs::read_to_string(rig.scratch.0.join("calls")).unwrap().contains("INJECTED"));
+        assert!(fs::read_to_string(cluster.scratch.0.join("calls")).unwrap().contains("INJECTED"));
     }
-    assert_eq!(rig.backup_json("verify share")["checks"], 2);
+    assert_eq!(cluster.backup_json("verify share")["checks"], 2);
 }
 
-fn a_full_store_keeps_what_it_has(rig: &Rig) {
-    let directory = rig.scratch.0.join("small");
+fn a_full_store_keeps_what_it_has(cluster: &Rig) {
+    let directory = cluster.scratch.0.join("small");
     fs::create_dir(&directory).unwrap();
     if !mount("size=256k", &directory) {
         return skip("mounting a small file system for a full store needs root");
     }
     let _mounted = Mounted(directory.clone());
-    let before = rig.backup_json("small/b");
+    let before = cluster.backup_json("small/b");
     assert!(fs::write(directory.join("filler"), vec![1; 1 << 20]).is_err());
-    rig.pay_across(1..11);
-    let output = rig.cli(&["backup", "small/b", "--timeout", "30s"]);
+    cluster.pay_across(1..11);
+    let output = cluster.cli(&["backup", "small/b", "--timeout", "30s"]);
     assert!(output.status.code() == Some(3) && text(&output.stderr).contains("No space left"), "{output:?}");
-    assert_eq!(rig.backup_json("verify small/b")["hash"], before["hash"]);
+    assert_eq!(cluster.backup_json("verify small/b")["hash"], before["hash"]);
     fs::remove_file(directory.join("filler")).unwrap();
-    rig.says(0, "backup small/b");
-    assert_eq!(rig.backup_json("verify small/b")["transactions"], 10);
+    cluster.says(0, "backup small/b");
+    assert_eq!(cluster.backup_json("verify small/b")["transactions"], 10);
 }
 
 #[test]
 fn keys_are_scanned_after_the_cluster_has_dropped_their_changes() {
-    let rig = Rig::start("backup-keys", &(configuration(1, &[&[1], &[1]]) + "[limits]\nkey_change_bytes = 1\n"));
-    rig.says(0, "kv mput a 1 b 2 c 3");
-    rig.says(0, "backup b");
-    rig.says(0, "kv del a");
-    rig.says(0, "kv put b 4");
-    rig.says(0, "backup b");
+    let cluster = Rig::start("backup-keys", &(configuration(1, &[&[1], &[1]]) + "[limits]\nkey_change_bytes = 1\n"));
+    cluster.says(0, "kv mput a 1 b 2 c 3");
+    cluster.says(0, "backup b");
+    cluster.says(0, "kv del a");
+    cluster.says(0, "kv put b 4");
+    cluster.says(0, "backup b");
     // The last check has compared the scanned keys with the cluster's.
-    let verified = rig.backup_json("verify b");
+    let verified = cluster.backup_json("verify b");
     let periods = verified["periods"].as_array().unwrap();
     assert!(periods.len() > 1, "{verified}");
     assert_eq!(periods.last().unwrap()["to"], verified["cursor"]);
-    rig.expect(0, "backup verify b", "--without-keys");
+    cluster.expect(0, "backup verify b", "--without-keys");
 
     let from: ChangeCursor = periods.last().unwrap()["from"].as_str().unwrap().parse().unwrap();
     let in_gap = ChangeCursor::before(from.cluster, Timestamp(from.timestamp.0 - 1));
-    rig.expect(2, &format!("backup restore b --cursor {in_gap} --prepare gap.toml"), "no valid keys at 20");
-    rig.says(0, &format!("backup restore b --cursor {in_gap} --prepare gap.toml --without-keys"));
-    a_restore_outlasts_its_own_death_and_that_of_a_leader(&rig);
+    cluster.expect(2, &format!("backup restore b --cursor {in_gap} --prepare gap.toml"), "no valid keys at 20");
+    cluster.says(0, &format!("backup restore b --cursor {in_gap} --prepare gap.toml --without-keys"));
+    a_restore_outlasts_its_own_death_and_that_of_a_leader(&cluster);
 }
 
 fn a_restore_outlasts_its_own_death_and_that_of_a_leader(old: &Rig) {
@@ -313,9 +313,9 @@ fn a_restore_outlasts_its_own_death_and_that_of_a_leader(old: &Rig) {
     new.cluster.kill(leader).unwrap();
     new.await_leader(GroupId(1), Some(leader));
     new.start_all();
-    let mut said = String::new();
-    run.0.stderr.take().unwrap().read_to_string(&mut said).unwrap();
-    assert!(run.0.wait().unwrap().success(), "{said}");
+    let mut printed = String::new();
+    run.0.stderr.take().unwrap().read_to_string(&mut printed).unwrap();
+    assert!(run.0.wait().unwrap().success(), "{printed}");
 
     for line in ["balance 1", "balance 1100"] {
         assert_eq!(new.says(0, line), old.says(0, line));
@@ -326,42 +326,42 @@ fn a_restore_outlasts_its_own_death_and_that_of_a_leader(old: &Rig) {
 
 #[test]
 fn a_cluster_on_older_disks_does_not_continue_its_backup() {
-    let mut rig = Rig::start("backup-fork", &configuration(1, &[&[1], &[1]]));
-    let disk = data::directory(rig.cluster.data(), NodeId(1));
-    let copy = rig.scratch.0.join("copy");
-    rig.pay_across(1..11);
-    rig.says(0, "backup early");
-    rig.cluster.stop_all().unwrap();
+    let mut cluster = Rig::start("backup-fork", &configuration(1, &[&[1], &[1]]));
+    let disk = data::directory(cluster.cluster.data(), NodeId(1));
+    let copy = cluster.scratch.0.join("copy");
+    cluster.pay_across(1..11);
+    cluster.says(0, "backup early");
+    cluster.cluster.stop_all().unwrap();
     assert!(Command::new("cp").arg("-a").args([&disk, &copy]).status().unwrap().success());
-    rig.start_all();
-    rig.pay_across(11..21);
+    cluster.start_all();
+    cluster.pay_across(11..21);
 
-    let objects = rig.scratch.0.join("b/changes");
-    let log = rig.scratch.0.join("backup.log");
-    let mut follow = rig.command(&["backup", "b", "--follow", "--timeout", "30s"]);
+    let objects = cluster.scratch.0.join("b/changes");
+    let log = cluster.scratch.0.join("backup.log");
+    let mut follow = cluster.command(&["backup", "b", "--follow", "--timeout", "30s"]);
     let mut follower = Running(follow.stderr(File::create(&log).unwrap()).spawn().unwrap());
     until("the first object is stored", || objects.join("000000000001").exists());
-    let said = || fs::read_to_string(&log).unwrap();
-    let waits = said().matches("waiting for").count();
-    rig.cluster.stop_all().unwrap();
-    until("the backup waits", || said().matches("waiting for").count() > waits);
+    let logged = || fs::read_to_string(&log).unwrap();
+    let waits = logged().matches("waiting for").count();
+    cluster.cluster.stop_all().unwrap();
+    until("the backup waits", || logged().matches("waiting for").count() > waits);
     fs::remove_dir_all(&disk).unwrap();
     fs::rename(&copy, &disk).unwrap();
-    rig.cluster.start(NodeId(1)).unwrap();
+    cluster.cluster.start(NodeId(1)).unwrap();
 
     until("the continuous backup ends", || follower.0.try_wait().unwrap().is_some());
-    assert!(said().contains("old disks"), "{}", said());
-    for group in rig.groups() {
-        until("the backup has stopped the group", || crate::disks::is_stopped(&rig, NodeId(1), group));
-        rig.says(0, &format!("group claims {group} --dismiss backup --reason intended --yes"));
+    assert!(logged().contains("old disks"), "{}", logged());
+    for group in cluster.groups() {
+        until("the backup has stopped the group", || crate::disks::is_stopped(&cluster, NodeId(1), group));
+        cluster.says(0, &format!("group claims {group} --dismiss backup --reason intended --yes"));
     }
     // Now the cluster is beyond the end of the backup.
-    rig.pay_across(21..41);
-    rig.expect(2, "backup b", "old disks");
-    assert_eq!(rig.backup_json("verify b")["transactions"], 20);
+    cluster.pay_across(21..41);
+    cluster.expect(2, "backup b", "old disks");
+    assert_eq!(cluster.backup_json("verify b")["transactions"], 20);
     // This one has nothing that was lost.
-    rig.says(0, "backup early");
-    assert_eq!(rig.backup_json("verify early")["transactions"], 30);
+    cluster.says(0, "backup early");
+    assert_eq!(cluster.backup_json("verify early")["transactions"], 30);
 }
 
 /// Starts SeaweedFS on nine ports. The filer has the fifth, S3 the seventh, and S3 with TLS the ninth.
@@ -369,7 +369,8 @@ fn seaweed(directory: &Path, ports: &[u16]) -> std::io::Result<Running> {
     let options = "server -dir=. -ip=127.0.0.1 -ip.bind=127.0.0.1 -s3 -s3.port.iceberg=0 -master.peers=none \
                    -master.telemetry=false -master.volumeSizeLimitMB=64 -volume.max=32 -volume.minFreeSpace=0 \
                    -filer.localSocket=filer.sock -s3.localSocket=s3.sock -s3.cert.file=tls.pem -s3.key.file=tls.pem";
-    let names = ["master", "volume", "filer", "s3"].map(|it| [format!("-{it}.port"), format!("-{it}.port.grpc")]);
+    let names = ["master", "volume", "filer", "s3"]
+        .map(|service| [format!("-{service}.port"), format!("-{service}.port.grpc")]);
     let names = names.into_iter().flatten().chain(["-s3.port.https".to_owned()]);
     let ports = names.zip(ports).map(|(name, port)| format!("{name}={port}"));
     let mut command = Command::new("weed");
@@ -384,9 +385,9 @@ fn a_continuous_backup_outlasts_a_crash_of_its_s3_server() {
     if let Err(error) = Command::new("weed").arg("version").output() {
         return skip(&format!("cannot run weed, the S3 server of SeaweedFS: {error}"));
     }
-    let rig = Rig::start("backup-s3", &configuration(1, &[&[1], &[1]]));
+    let cluster = Rig::start("backup-s3", &configuration(1, &[&[1], &[1]]));
     let taken = ports::take(10, drachma::id::random().unwrap() as u64).unwrap();
-    let directory = rig.scratch.0.join("s3");
+    let directory = cluster.scratch.0.join("s3");
     let ports = &taken.ports;
     fs::create_dir(&directory).unwrap();
     let company = Company::new();
@@ -398,45 +399,46 @@ fn a_continuous_backup_outlasts_a_crash_of_its_s3_server() {
     });
     until("S3 responds", || !request(ports[6], "GET /").is_empty());
     let backup = |arguments: &[&str]| {
-        let mut command = rig.command(&["backup", "--output", "json", "--timeout", "30s"]);
+        let mut command = cluster.command(&["backup", "--output", "json", "--timeout", "30s"]);
         command.args(arguments).envs(S3_USER).env("AWS_ALLOW_HTTP", "true");
         command.env("AWS_ENDPOINT_URL", format!("http://127.0.0.1:{}", ports[6])).env("NO_PROXY", "127.0.0.1");
         command
     };
     let metric = |name: &str| metric(ports[9], name);
-    rig.pay_across(1..101);
-    let log = rig.scratch.0.join("backup.log");
+    cluster.pay_across(1..101);
+    let log = cluster.scratch.0.join("backup.log");
     let mut follow = backup(&["s3://bucket/ledger", "--follow", "--metrics", &format!("127.0.0.1:{}", ports[9])]);
     let mut follower = Running(follow.stderr(File::create(&log).unwrap()).spawn().unwrap());
-    let mut said = || {
-        let said = fs::read_to_string(&log).unwrap();
-        assert_eq!(follower.0.try_wait().unwrap(), None, "{said}");
-        said
+    let mut logged = || {
+        let logged = fs::read_to_string(&log).unwrap();
+        assert_eq!(follower.0.try_wait().unwrap(), None, "{logged}");
+        logged
     };
-    until("the first object is stored", || (said(), metric("changes_total")).1 >= 100.0);
+    until("the first object is stored", || (logged(), metric("changes_total")).1 >= 100.0);
 
     drop(server);
     let stored = metric("changes_total");
-    rig.pay_across(101..201);
-    until("the backup waits", || said().contains("waiting for the store"));
+    cluster.pay_across(101..201);
+    until("the backup waits", || logged().contains("waiting for the store"));
     assert!(metric("age_seconds") > 1.0);
     let _server = seaweed(&directory, ports).unwrap();
-    until("the backup continues", || (said(), metric("changes_total")).1 >= stored + 100.0);
+    until("the backup continues", || (logged(), metric("changes_total")).1 >= stored + 100.0);
 
-    let mut profile = rig.command(&["backup", "verify", "s3://bucket/ledger", "--output", "json"]);
+    let mut profile = cluster.command(&["backup", "verify", "s3://bucket/ledger", "--output", "json"]);
     let settings = format!(
         "[profile books]\naws_access_key_id = test\naws_secret_access_key = test\nendpoint_url = https://127.0.0.1:{}\n",
         ports[8]
     );
-    profile.env_clear().env("AWS_PROFILE", "books").env("AWS_CONFIG_FILE", rig.scratch.file("aws", &settings));
-    let output = profile.env("AWS_CA_BUNDLE", rig.scratch.file("other.pem", Company::new().root())).output().unwrap();
+    profile.env_clear().env("AWS_PROFILE", "books").env("AWS_CONFIG_FILE", cluster.scratch.file("aws", &settings));
+    let output =
+        profile.env("AWS_CA_BUNDLE", cluster.scratch.file("other.pem", Company::new().root())).output().unwrap();
     assert!(text(&output.stderr).contains("certificate"), "{output:?}");
-    let output = profile.env("AWS_CA_BUNDLE", rig.scratch.file("ca.pem", company.root())).output().unwrap();
+    let output = profile.env("AWS_CA_BUNDLE", cluster.scratch.file("ca.pem", company.root())).output().unwrap();
     assert!(output.status.success(), "{}", text(&output.stderr));
     assert_eq!(serde_json::from_slice::<Value>(&output.stdout).unwrap()["transactions"], 200);
 
     request(ports[4], "DELETE /buckets/bucket/ledger/changes/000000000001");
-    until("the object is missed", || said().contains("000000000001 is missing"));
+    until("the object is missed", || logged().contains("000000000001 is missing"));
     drop(follower);
     for (name, port) in ["master", "volume", "filer", "s3"].iter().zip(ports.iter().skip(1).step_by(2)) {
         // No option moves these sockets.

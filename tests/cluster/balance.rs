@@ -30,87 +30,94 @@ impl Rig {
         let end = std::time::Instant::now() + PATIENCE;
         loop {
             let output = self.cli(&line.split(' ').collect::<Vec<_>>());
-            let said = crate::support::text(&output.stdout) + &crate::support::text(&output.stderr);
-            if fits(&said) {
-                return said;
+            let printed = crate::support::text(&output.stdout) + &crate::support::text(&output.stderr);
+            if fits(&printed) {
+                return printed;
             }
-            assert!(std::time::Instant::now() < end, "{line}:\n{said}");
+            assert!(std::time::Instant::now() < end, "{line}:\n{printed}");
         }
     }
 }
 
 /// Whether a line of the output has all these words.
-pub(super) fn has_line(said: &str, words: &[&str]) -> bool {
-    said.lines().any(|line| words.iter().all(|word| line.contains(word)))
+pub(super) fn has_line(output: &str, words: &[&str]) -> bool {
+    output.lines().any(|line| words.iter().all(|word| line.contains(word)))
 }
 
 #[test]
 fn a_dead_node_is_replaced_from_a_spare_without_a_command() {
-    let mut rig = start("a_dead_node_is_replaced_from_a_spare_without_a_command", "abcac");
-    let load = patient(&mut rig);
-    rig.says(0, "cluster placement set report_every=200ms dead_after=3s up_for=0s");
-    rig.says(0, "node mark n4 --spare");
+    let mut cluster = start("a_dead_node_is_replaced_from_a_spare_without_a_command", "abcac");
+    let load = patient(&mut cluster);
+    cluster.says(0, "cluster placement set report_every=200ms dead_after=3s up_for=0s");
+    cluster.says(0, "node mark n4 --spare");
     load.wait_committed(100);
-    rig.cluster.kill(NodeId(3)).unwrap();
+    cluster.cluster.kill(NodeId(3)).unwrap();
     // The only spare is in the zone of n1.
     let why = "n3 is dead and is not replaced: with spare n4, a majority of g0 would be in zone a";
-    rig.await_output("cluster placement", |said| said.contains(why));
-    rig.await_output("cluster health", |said| has_line(said, &["node_dead", why]));
-    rig.await_output("status", |said| said.contains(why) && said.contains("`drachma group member replace n3 n5`"));
-    rig.says(0, "node mark n5 --spare");
-    let members = |said: &str| !said.contains("n3") && said.matches("n5").count() >= 2;
-    rig.await_output("cluster events", |said| {
-        has_line(said, &["replace", "done", "placer", "n3 silent for", "spare n5"])
+    cluster.await_output("cluster placement", |output| output.contains(why));
+    cluster.await_output("cluster health", |output| has_line(output, &["node_dead", why]));
+    cluster.await_output("status", |output| {
+        output.contains(why) && output.contains("`drachma group member replace n3 n5`")
     });
-    rig.await_output("group member list", members);
+    cluster.says(0, "node mark n5 --spare");
+    let members = |output: &str| !output.contains("n3") && output.matches("n5").count() >= 2;
+    cluster.await_output("cluster events", |output| {
+        has_line(output, &["replace", "done", "placer", "n3 silent for", "spare n5"])
+    });
+    cluster.await_output("group member list", members);
     // From here on a stalled test machine must not look like another death.
-    rig.says(0, "cluster placement set repair=off dead_after=10m");
+    cluster.says(0, "cluster placement set repair=off dead_after=10m");
     // Only n2 and the spare are left to form the majorities.
-    rig.cluster.kill(NodeId(1)).unwrap();
+    cluster.cluster.kill(NodeId(1)).unwrap();
     load.wait_committed(100);
-    rig.cluster.start(NodeId(1)).unwrap();
-    rig.finish(load, 6);
+    cluster.cluster.start(NodeId(1)).unwrap();
+    cluster.finish(load, 6);
 }
 
 #[test]
 fn a_skewed_load_is_advised_on_and_then_balanced() {
-    let mut rig = start("a_skewed_load_is_advised_on_and_then_balanced", "abc");
+    let mut cluster = start("a_skewed_load_is_advised_on_and_then_balanced", "abc");
     // Both groups on one node would have a leader moved first.
-    rig.await_output("leader move g1 n1", |said| said.contains("ballot"));
-    rig.await_output("leader move g2 n1", |said| said.contains("ballot"));
-    let load = Load::start(&mut rig, Plan { clients: 8, deadline: PATIENCE, is_local: true, ..Plan::default() });
-    rig.says(0, "cluster placement set report_every=500ms skew_for=1s busy_above=0 up_for=0s");
-    let said = rig.await_output("cluster placement", |said| has_line(said, &["Advice: drachma shard move s", " g2"]));
-    assert!(has_line(&said, &["g1 is ", " % busy, ", " x mean"]), "{said}");
-    rig.await_output("status", |said| said.contains("drachma shard move s"));
-    assert_eq!(rig.columns("group list", &["group", "shards"]), "g1 8, g2 1", "advice moves nothing");
+    cluster.await_output("leader move g1 n1", |output| output.contains("ballot"));
+    cluster.await_output("leader move g2 n1", |output| output.contains("ballot"));
+    let load = Load::start(&mut cluster, Plan { clients: 8, deadline: PATIENCE, is_local: true, ..Plan::default() });
+    cluster.says(0, "cluster placement set report_every=500ms skew_for=1s busy_above=0 up_for=0s");
+    let output =
+        cluster.await_output("cluster placement", |output| has_line(output, &["Advice: drachma shard move s", " g2"]));
+    assert!(has_line(&output, &["g1 is ", " % busy, ", " x mean"]), "{output}");
+    cluster.await_output("status", |output| output.contains("drachma shard move s"));
+    assert_eq!(cluster.columns("group list", &["group", "shards"]), "g1 8, g2 1", "advice moves nothing");
 
-    rig.says(0, "cluster placement set balance=on");
+    cluster.says(0, "cluster placement set balance=on");
     let is_relieved = |_: &str| {
-        (3..=7).any(|count| rig.columns("group list", &["group", "shards"]).ends_with(&format!("g2 {count}")))
+        (3..=7).any(|count| cluster.columns("group list", &["group", "shards"]).ends_with(&format!("g2 {count}")))
     };
-    rig.await_output("cluster events", |said| {
-        has_line(said, &["balance", "done", "placer", "x mean"]) && is_relieved(said)
+    cluster.await_output("cluster events", |output| {
+        has_line(output, &["balance", "done", "placer", "x mean"]) && is_relieved(output)
     });
-    rig.says(0, "cluster placement set balance=off");
-    let said = rig.await_output("cluster events", |said| said.contains("done") && !said.contains("running"));
-    assert!(!said.contains("leads"), "`leader move` has exempted both groups:\n{said}");
-    rig.finish(load, 6);
+    cluster.says(0, "cluster placement set balance=off");
+    let output =
+        cluster.await_output("cluster events", |output| output.contains("done") && !output.contains("running"));
+    assert!(!output.contains("leads"), "`leader move` has exempted both groups:\n{output}");
+    cluster.finish(load, 6);
 }
 
 #[test]
 fn operators_need_force_to_fill_a_disk_or_a_zone() {
-    let rig = start("operators_need_force_to_fill_a_disk_or_a_zone", "abcaa");
-    let said = rig.says(1, "group member replace n3 n4");
-    assert!(said.contains("would be in zone a") && !said.contains("Copying") && !said.contains("cancelled"), "{said}");
-    rig.expect(1, "group member replace n3 n4 --direct", "would be in zone a");
-    rig.expect(1, "group add g3 n1 n2 n5 --empty", "a majority of g3 would be in zone a");
-    rig.expect(2, "cluster placement set disk_cancel=10", "no effect below disk_limit");
-    rig.says(0, "cluster placement set disk_limit=0 disk_cancel=100");
-    rig.expect(1, "shard move s0 g2", "disk_limit is 0 %");
-    assert_eq!(rig.columns("group list", &["group", "shards"]), "g1 8, g2 1");
-    rig.says(0, "shard move s0 g2 --force");
-    rig.says(0, "group member replace n3 n4 --force");
-    rig.await_output("cluster placement", |said| said.contains("A majority of g1 is in zone a"));
-    rig.await_output("cluster health", |said| has_line(said, &["zone_majority", "g2"]));
+    let cluster = start("operators_need_force_to_fill_a_disk_or_a_zone", "abcaa");
+    let output = cluster.says(1, "group member replace n3 n4");
+    assert!(
+        output.contains("would be in zone a") && !output.contains("Copying") && !output.contains("cancelled"),
+        "{output}"
+    );
+    cluster.expect(1, "group member replace n3 n4 --direct", "would be in zone a");
+    cluster.expect(1, "group add g3 n1 n2 n5 --empty", "a majority of g3 would be in zone a");
+    cluster.expect(2, "cluster placement set disk_cancel=10", "no effect below disk_limit");
+    cluster.says(0, "cluster placement set disk_limit=0 disk_cancel=100");
+    cluster.expect(1, "shard move s0 g2", "disk_limit is 0 %");
+    assert_eq!(cluster.columns("group list", &["group", "shards"]), "g1 8, g2 1");
+    cluster.says(0, "shard move s0 g2 --force");
+    cluster.says(0, "group member replace n3 n4 --force");
+    cluster.await_output("cluster placement", |output| output.contains("A majority of g1 is in zone a"));
+    cluster.await_output("cluster health", |output| has_line(output, &["zone_majority", "g2"]));
 }

@@ -14,7 +14,9 @@ use crate::support::{PATIENCE, Rig, Running, configuration, text, transfer};
 /// The lines of a pipe, as they come.
 fn lines(pipe: impl Read + Send + 'static) -> Receiver<String> {
     let (sender, receiver) = channel();
-    std::thread::spawn(move || BufReader::new(pipe).lines().map_while(Result::ok).try_for_each(|it| sender.send(it)));
+    std::thread::spawn(move || {
+        BufReader::new(pipe).lines().map_while(Result::ok).try_for_each(|line| sender.send(line))
+    });
     receiver
 }
 
@@ -22,8 +24,8 @@ fn parse(line: &str) -> Value {
     serde_json::from_str(line).unwrap()
 }
 
-fn read(rig: &Rig, options: &[&str]) -> Vec<Value> {
-    let output = rig.cli(&[&["changes"], options].concat());
+fn read(cluster: &Rig, options: &[&str]) -> Vec<Value> {
+    let output = cluster.cli(&[&["changes"], options].concat());
     assert!(output.status.success(), "{}", text(&output.stderr));
     text(&output.stdout).lines().map(parse).collect()
 }
@@ -33,25 +35,28 @@ fn word<'a>(object: &'a Value, member: &str) -> &'a str {
 }
 
 fn postings(transactions: &[Value]) -> impl Iterator<Item = &Value> {
-    transactions.iter().flat_map(|it| it["changes"].as_array().unwrap()).filter(|it| it["type"] == "transfer_posted")
+    transactions
+        .iter()
+        .flat_map(|transaction| transaction["changes"].as_array().unwrap())
+        .filter(|change| change["type"] == "transfer_posted")
 }
 
 #[test]
 fn every_reader_gets_the_same_sequence_over_a_failover_and_a_move() {
-    let mut rig = Rig::by_range("b6_every_reader_gets_the_same_sequence");
-    let mut follower = rig.spawn("changes --follow");
+    let mut cluster = Rig::by_range("b6_every_reader_gets_the_same_sequence");
+    let mut follower = cluster.spawn("changes --follow");
     let followed = lines(follower.stdout.take().unwrap());
-    let load = patient(&mut rig);
+    let load = patient(&mut cluster);
     load.wait_committed(200);
-    rig.says(0, "shard move s0-s2 g3");
-    let leader = rig.leader(2);
-    rig.cluster.kill(leader).unwrap();
-    rig.await_leader(GroupId(2), Some(leader));
+    cluster.says(0, "shard move s0-s2 g3");
+    let leader = cluster.leader(2);
+    cluster.cluster.kill(leader).unwrap();
+    cluster.await_leader(GroupId(2), Some(leader));
     load.wait_committed(200);
     let answers = load.stop();
     assert_no_errors(&answers);
 
-    let whole = read(&rig, &[]);
+    let whole = read(&cluster, &[]);
     for expected in &whole {
         assert_eq!(&parse(&followed.recv_timeout(PATIENCE).unwrap()), expected);
     }
@@ -59,91 +64,94 @@ fn every_reader_gets_the_same_sequence_over_a_failover_and_a_move() {
     follower.wait().unwrap();
 
     // After the opening accounts, the postings are exactly the acknowledged transfers.
-    let opening = whole.iter().take_while(|it| it["timestamp"] == "0").count();
-    let posted = |it: &Value| ["id", "debit", "credit", "amount"].map(|member| word(it, member)).join(" ");
+    let opening = whole.iter().take_while(|transaction| transaction["timestamp"] == "0").count();
+    let posted = |change: &Value| ["id", "debit", "credit", "amount"].map(|member| word(change, member)).join(" ");
     let mut found: Vec<_> = postings(&whole[opening..]).map(posted).collect();
-    let committed = answers.iter().filter(|it| it.status == Status::Committed).map(|it| it.transfer);
-    let mut expected: Vec<_> =
-        committed.map(|it| format!("{} {} {} {}", it.id, it.debit, it.credit, it.amount)).into_iter().collect();
+    let committed = answers.iter().filter(|answer| answer.status == Status::Committed).map(|answer| answer.transfer);
+    let mut expected: Vec<_> = committed
+        .map(|sent| format!("{} {} {} {}", sent.id, sent.debit, sent.credit, sent.amount))
+        .into_iter()
+        .collect();
     found.sort_unstable();
     expected.sort_unstable();
     assert_eq!(found, expected);
 
     for index in [opening / 2, opening - 1, (opening + whole.len()) / 2, whole.len() - 1] {
-        assert!(read(&rig, &["--from", word(&whole[index], "cursor")]) == whole[index + 1..], "after line {index}");
+        assert!(read(&cluster, &["--from", word(&whole[index], "cursor")]) == whole[index + 1..], "after line {index}");
     }
-    assert!(read(&rig, &["--from", "2001-01-01"]) == whole[opening..]);
-    assert!(read(&rig, &["--from", "now"]).is_empty());
+    assert!(read(&cluster, &["--from", "2001-01-01"]) == whole[opening..]);
+    assert!(read(&cluster, &["--from", "now"]).is_empty());
 
     let account = word(postings(&whole).last().unwrap(), "credit");
-    let own = postings(&whole).filter(|it| it["debit"] == account || it["credit"] == account);
+    let own = postings(&whole).filter(|change| change["debit"] == account || change["credit"] == account);
     assert_eq!(
-        postings(&read(&rig, &["--account", account])).into_iter().collect::<Vec<_>>(),
+        postings(&read(&cluster, &["--account", account])).into_iter().collect::<Vec<_>>(),
         own.into_iter().collect::<Vec<_>>()
     );
-    assert!(read(&rig, &["--ledger", "7"]).is_empty());
-    rig.expect(2, &format!("changes --from {}", ChangeCursor::start(ClusterId(7))), "another cluster");
-    rig.expect(2, &format!("changes --from {}-{:x}", &word(&whole[0], "cursor")[..32], u64::MAX), "not a cursor");
+    assert!(read(&cluster, &["--ledger", "7"]).is_empty());
+    cluster.expect(2, &format!("changes --from {}", ChangeCursor::start(ClusterId(7))), "another cluster");
+    cluster.expect(2, &format!("changes --from {}-{:x}", &word(&whole[0], "cursor")[..32], u64::MAX), "not a cursor");
 
-    reading_ahead_gives_the_same_rows(&rig);
-    a_closed_pipe_ends_it_quietly(&rig);
-    it_waits_for_a_group_that_is_down(&mut rig, &whole[opening..]);
+    reading_ahead_gives_the_same_rows(&cluster);
+    a_closed_pipe_ends_it_quietly(&cluster);
+    it_waits_for_a_group_that_is_down(&mut cluster, &whole[opening..]);
 }
 
 #[test]
 fn a_reader_leaves_a_replica_that_is_cut_off() {
     // On a small machine, other clusters have no thread per group.
     let more = "[limits]\nthread_per_group = true\n[chaos]\nallowed = true\n";
-    let mut rig = Rig::start("b31_a_reader_leaves", &(configuration(3, &[&[1, 2, 3], &[1, 2, 3]]) + more));
-    let leaders = [rig.leader(1), rig.leader(2)];
-    let (others, alone): (Vec<_>, Vec<_>) = rig.nodes().into_iter().partition(|node| leaders.contains(node));
-    let (alone, others) = (alone[0], [&others[..], &alone[1..]].concat());
+    let mut cluster = Rig::start("b31_a_reader_leaves", &(configuration(3, &[&[1, 2, 3], &[1, 2, 3]]) + more));
+    let leaders = [cluster.leader(1), cluster.leader(2)];
+    let (others, alone): (Vec<_>, Vec<_>) = cluster.nodes().into_iter().partition(|node| leaders.contains(node));
+    let others = [&others[..], &alone[1..]].concat();
+    let alone = alone[0];
     // A reader prefers the nodes that it was given.
-    let address = rig.address(alone);
-    let mut follower = Running(rig.spawn(&format!("changes --from 2001-01-01 --follow --endpoints {address}")));
+    let address = cluster.address(alone);
+    let mut follower = Running(cluster.spawn(&format!("changes --from 2001-01-01 --follow --endpoints {address}")));
     let followed = lines(follower.0.stdout.take().unwrap());
     let pay = |id: u128| {
-        let paid = rig.block_on(rig.client.transfer(transfer(id, 1, 1001, 1), None));
+        let paid = cluster.block_on(cluster.client.transfer(transfer(id, 1, 1001, 1), None));
         assert_eq!(paid.status, Status::Committed);
         assert_eq!(postings(&[parse(&followed.recv_timeout(PATIENCE).unwrap())]).count(), 1);
     };
     pay(1);
     for (from, to) in others.iter().map(|other| (*other, vec![alone])).chain([(alone, others.clone())]) {
         let links = to.into_iter().map(|to| LinkFaults { to, cut: true, ..LinkFaults::default() }).collect();
-        rig.ask(from, 0, OperatorCall::Faults(FaultsCall { links, ..FaultsCall::default() }));
+        cluster.ask(from, 0, OperatorCall::Faults(FaultsCall { links, ..FaultsCall::default() }));
     }
     pay(2);
     // Now that replica also has the shards of an earlier epoch.
-    rig.says(0, &format!("shard move s0 g2 --endpoints {}", rig.address(others[0])));
+    cluster.says(0, &format!("shard move s0 g2 --endpoints {}", cluster.address(others[0])));
     pay(3);
 }
 
-fn reading_ahead_gives_the_same_rows(rig: &Rig) {
-    let start = ChangeCursor::start(rig.client.cluster());
-    let end = rig.block_on(rig.client.cut(None, Some(PATIENCE)));
+fn reading_ahead_gives_the_same_rows(cluster: &Rig) {
+    let start = ChangeCursor::start(cluster.client.cluster());
+    let end = cluster.block_on(cluster.client.cut(None, Some(PATIENCE)));
     let rows = |prepare: fn(Changes) -> Changes| {
-        let mut changes = prepare(rig.block_on(rig.client.changes(start, ChangeFilter::LEDGER, None)).unwrap());
+        let mut changes = prepare(cluster.block_on(cluster.client.changes(start, ChangeFilter::LEDGER, None)).unwrap());
         changes.stop_at(Some(end.unwrap()));
-        let windows = std::iter::from_fn(|| rig.block_on(changes.next(Some(PATIENCE))).unwrap());
+        let windows = std::iter::from_fn(|| cluster.block_on(changes.next(Some(PATIENCE))).unwrap());
         windows.flat_map(|window| window.rows).into_iter().collect::<Vec<_>>()
     };
     assert!(rows(|changes| changes.window_bytes(32 << 10).read_ahead()) == rows(|changes| changes));
 }
 
-fn a_closed_pipe_ends_it_quietly(rig: &Rig) {
-    let mut reader = rig.spawn("changes --follow");
+fn a_closed_pipe_ends_it_quietly(cluster: &Rig) {
+    let mut reader = cluster.spawn("changes --follow");
     drop(reader.stdout.take());
     let output = reader.wait_with_output().unwrap();
     assert_eq!((output.status.code(), text(&output.stderr).as_str()), (Some(0), ""));
 }
 
-fn it_waits_for_a_group_that_is_down(rig: &mut Rig, expected: &[Value]) {
-    let members = rig.members(GroupId(3));
-    rig.cluster.kill_all(&members).unwrap();
-    let mut reader = rig.spawn(&format!("changes --from {} --timeout 1s", word(&expected[0], "cursor")));
+fn it_waits_for_a_group_that_is_down(cluster: &mut Rig, expected: &[Value]) {
+    let members = cluster.members(GroupId(3));
+    cluster.cluster.kill_all(&members).unwrap();
+    let mut reader = cluster.spawn(&format!("changes --from {} --timeout 1s", word(&expected[0], "cursor")));
     let remarks = lines(reader.stderr.take().unwrap());
     while !remarks.recv_timeout(PATIENCE).unwrap().contains("g3") {}
-    rig.start_all();
+    cluster.start_all();
     let output = reader.wait_with_output().unwrap();
     assert!(output.status.success() && text(&output.stdout).lines().map(parse).collect::<Vec<_>>() == expected[1..]);
 }

@@ -19,33 +19,34 @@ storage = { segment_bytes = 1048576, snapshot_every_bytes = 1048576 }
 const G1: GroupId = GroupId(1);
 const TRANSFERS: u128 = 60_000;
 
-fn history(rig: &Rig, node: NodeId) -> HistoryStatus {
-    *rig.replica(node, G1.0).history
+fn history(cluster: &Rig, node: NodeId) -> HistoryStatus {
+    *cluster.replica(node, G1.0).history
 }
 
 /// The bytes of a node's snapshots. A history of this size has no files of its own.
-fn snapshot_bytes(rig: &Rig, node: NodeId) -> u64 {
-    let files = std::fs::read_dir(rig.cluster.data().join(format!("{node}/snapshots"))).unwrap();
+fn snapshot_bytes(cluster: &Rig, node: NodeId) -> u64 {
+    let files = std::fs::read_dir(cluster.cluster.data().join(format!("{node}/snapshots"))).unwrap();
     files.filter_map(|file| Some(file.ok()?.metadata().ok()?.len())).sum()
 }
 
 #[test]
 fn shards_that_leave_give_their_space_back_and_return_with_their_ids_and_lists() {
-    let mut rig = Rig::start("shards_that_leave_give_their_space_back_and_return_with_their_ids_and_lists", CLUSTER);
+    let mut cluster =
+        Rig::start("shards_that_leave_give_their_space_back_and_return_with_their_ids_and_lists", CLUSTER);
     // Every tenth transfer is between two shards. Ids are random, so that snapshots cannot compress them.
     let mut draw = |number: u128| {
-        let id = u128::from(rig.rng.below(u64::MAX)) << 64 | u128::from(rig.rng.below(u64::MAX));
+        let id = u128::from(cluster.rng.below(u64::MAX)) << 64 | u128::from(cluster.rng.below(u64::MAX));
         let credit = if number.is_multiple_of(10) { number + 410 } else { number ^ 1 };
         transfer(id, number % 800 + 1, credit % 800 + 1, 1)
     };
     let sent: Vec<Transfer> = (0..TRANSFERS).map(&mut draw).collect();
     for batch in sent.chunks(5_000) {
-        let answers = rig.block_on(rig.client.transfers(batch, Some(PATIENCE)));
+        let answers = cluster.block_on(cluster.client.transfers(batch, Some(PATIENCE)));
         assert!(answers.iter().all(|answer| answer.status == Status::Committed));
     }
-    let nodes = rig.members(G1);
+    let nodes = cluster.members(G1);
     let bytes = |line: &str, name: &str| -> u64 {
-        let rows = rig.columns(line, &[name, "disk_bytes"]);
+        let rows = cluster.columns(line, &[name, "disk_bytes"]);
         rows.split([' ', ',']).nth(1).unwrap().parse().unwrap()
     };
     // The ids alone take 16 bytes each, in the log or in each of a snapshot's two files.
@@ -53,34 +54,36 @@ fn shards_that_leave_give_their_space_back_and_return_with_their_ids_and_lists()
     assert!(bytes("group list", "group") > limit);
     let shard = bytes("shard move s0 g2 --dry-run", "shard");
     assert!((800_000..1_200_000).contains(&shard), "an eighth of the rows, and those of its partners: {shard}");
-    let list = |rig: &Rig| rig.posted_at(12);
-    let before = list(&rig);
+    let list = |cluster: &Rig| cluster.posted_at(12);
+    let before = list(&cluster);
     assert!(before.len() >= 75, "{before:?}");
 
     // One replica misses the moves.
-    let leader = rig.await_leader(G1, None);
+    let leader = cluster.await_leader(G1, None);
     let late = *nodes.iter().find(|node| **node != leader).unwrap();
-    rig.cluster.kill(late).unwrap();
-    rig.says(0, "shard move s0-s5 g2");
-    rig.start_node(late);
-    let read: u64 = nodes.iter().map(|node| history(&rig, *node).rows_read).sum();
+    cluster.cluster.kill(late).unwrap();
+    cluster.says(0, "shard move s0-s5 g2");
+    cluster.start_node(late);
+    let read: u64 = nodes.iter().map(|node| history(&cluster, *node).rows_read).sum();
     assert!(read >= TRANSFERS as u64, "the moves have read {read} rows");
     // A third of the rows still counts, and the last chunk is not swept.
     for node in &nodes {
         let is_clean = |status: HistoryStatus| !status.is_cleaning && status.disk_bytes < limit;
-        until("the space is back", || is_clean(history(&rig, *node)) && snapshot_bytes(&rig, *node) < limit / 2);
+        until("the space is back", || {
+            is_clean(history(&cluster, *node)) && snapshot_bytes(&cluster, *node) < limit / 2
+        });
     }
 
-    rig.says(0, "shard move s0-s5 g1");
+    cluster.says(0, "shard move s0-s5 g1");
     let sent: Vec<_> = sent.into_iter().step_by(37).collect();
     for is_restarted in [false, true] {
         if is_restarted {
-            rig.cluster.kill_all(&rig.nodes()).unwrap();
-            rig.start_all();
+            cluster.cluster.kill_all(&cluster.nodes()).unwrap();
+            cluster.start_all();
         }
-        assert_eq!(list(&rig), before);
-        let answers = rig.block_on(rig.client.transfers(&sent, Some(PATIENCE)));
+        assert_eq!(list(&cluster), before);
+        let answers = cluster.block_on(cluster.client.transfers(&sent, Some(PATIENCE)));
         assert!(answers.iter().all(|answer| answer.status == Status::Committed && answer.replayed));
-        rig.expect(0, "cluster audit", "clean");
+        cluster.expect(0, "cluster audit", "clean");
     }
 }

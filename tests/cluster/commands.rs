@@ -157,10 +157,10 @@ fn says_what_cannot_be_listed(up: &Up) {
         ("kv scan b/2 --to b/1", 2, "the range is empty"),
     ] {
         let output = up.run(&format!("{line} --output json"));
-        let said = text(&output.stderr);
-        let error: Value = serde_json::from_str(&said).unwrap_or_else(|error| panic!("{line}: {error}: {said}"));
-        assert_eq!((output.status.code(), &error["exit_status"]), (Some(status), &status.into()), "{line}: {said}");
-        assert!(error["error"].as_str().unwrap().contains(part) && output.stdout.is_empty(), "{line}: {said}");
+        let printed = text(&output.stderr);
+        let error: Value = serde_json::from_str(&printed).unwrap_or_else(|error| panic!("{line}: {error}: {printed}"));
+        assert_eq!((output.status.code(), &error["exit_status"]), (Some(status), &status.into()), "{line}: {printed}");
+        assert!(error["error"].as_str().unwrap().contains(part) && output.stdout.is_empty(), "{line}: {printed}");
     }
     up.rows(0, "account holds ~1 --ledger 1");
 }
@@ -217,8 +217,8 @@ fn ends_with_its_reader(up: &Up) {
         assert_eq!(output.status.code(), Some(0), "{line}: {}", text(&output.stderr));
         text(&output.stderr)
     };
-    let told = run("transfer 8999 9000 1 --id f1");
-    assert!(told.contains("committed"), "{told}");
+    let reported = run("transfer 8999 9000 1 --id f1");
+    assert!(reported.contains("committed"), "{reported}");
     for list in [
         "status",
         "account list --ledger 1",
@@ -285,8 +285,8 @@ fn moves_money(up: &Up) {
         ["txn show --id a2 --account 3001", "txn cancel --id a2 --account 3001", "txn cancel --id a2 --account 6001"]
     {
         let refused = up.run(line);
-        let said = text(&refused.stderr);
-        assert!(said.contains("has committed") && said.contains("--account 1"), "{line}: {said}");
+        let output = text(&refused.stderr);
+        assert!(output.contains("has committed") && output.contains("--account 1"), "{line}: {output}");
         assert_eq!(refused.status.code(), Some(2), "{line}");
     }
 }
@@ -294,10 +294,10 @@ fn moves_money(up: &Up) {
 /// The outcome can be found by the id alone.
 fn finds_ids(up: &Up) {
     let found = |status: i32, id: &str| {
-        let told = |row: &Value| {
+        let reported = |row: &Value| {
             ["debit", "credit", "amount", "outcome"].map(|name| row[name].as_str().unwrap_or_default().to_owned())
         };
-        up.json(status, &format!("txn show --id {id}")).iter().map(told).collect::<Vec<_>>()
+        up.json(status, &format!("txn show --id {id}")).iter().map(reported).collect::<Vec<_>>()
     };
     assert_eq!(found(0, "a1"), [["1", "2", "3", "committed"]]);
     assert_eq!(found(0, "a2"), [["1", "3001", "4", "committed"]], "both groups have it");
@@ -370,8 +370,8 @@ fn keeps_accounts(up: &Up) {
     assert_eq!(up.json(1, "account create 5 --rule none")[0]["result"], "exists_different");
     assert_eq!(up.rows(1, "account create 5")[0]["result"], "exists");
     assert_eq!(up.json(1, "account create 9001")[0]["result"], "outside_all_ranges");
-    let said = text(&up.run("account create 9001").stderr);
-    assert!(said.contains("9001 is outside the configured ranges (1-9000); see [placement]"), "{said}");
+    let output = text(&up.run("account create 9001").stderr);
+    assert!(output.contains("9001 is outside the configured ranges (1-9000); see [placement]"), "{output}");
     let shown = up.rows(1, "account show 1");
     assert_eq!((&shown[0]["debits"], &shown[0]["credits"]), (&"7".into(), &"10".into()), "{shown:?}");
     assert_eq!(shown[0]["rule"], "no_overdraft");
@@ -389,8 +389,8 @@ fn moves_a_leader(up: &Up) {
         ("leader move g1 n4", 2, "n4 has no replica of g1; its nodes are n1, n2, n3"),
     ] {
         let output = up.run(line);
-        let said = text(&output.stderr);
-        assert!(output.status.code() == Some(status) && said.contains(part), "{line}: {said}");
+        let printed = text(&output.stderr);
+        assert!(output.status.code() == Some(status) && printed.contains(part), "{line}: {printed}");
     }
     let moved = &up.rows(1, &format!("leader move g1 {next}"))[0];
     assert_eq!((&moved["group"], &moved["from"], &moved["leader"]), (&"g1".into(), &leader.into(), &next.into()));
@@ -486,10 +486,10 @@ fn goes_down_and_comes_back(up: &Up) {
 fn an_audit_without_a_still_moment_is_not_clean() {
     use drachma_admin::audit::{Verdict, audit};
 
-    let rig = crate::support::Rig::small("not_still");
+    let cluster = crate::support::Rig::small("not_still");
     // With no time to wait it has one round of totals, like an audit under load that never gets two equal ones.
     until("only the sums are missing", || {
-        let report = rig.block_on(audit(&rig.client, None, std::iter::empty(), std::time::Duration::ZERO));
+        let report = cluster.block_on(audit(&cluster.client, None, std::iter::empty(), std::time::Duration::ZERO));
         assert_eq!(report.verdict, Verdict::Incomplete, "{report:?}");
         report.findings == ["the groups kept changing, so their sums were not compared"]
     });

@@ -17,59 +17,59 @@ use crate::support::{PATIENCE, Rig, batch, setting, text, time_limit, transfer};
 
 #[test]
 fn a_coordinator_killed_between_prepare_and_decide_leaves_nothing_half_done() {
-    let mut rig = Rig::by_range("a_coordinator_killed_between_prepare_and_decide_leaves_nothing_half_done");
+    let mut cluster = Rig::by_range("a_coordinator_killed_between_prepare_and_decide_leaves_nothing_half_done");
     let wanted = setting("DRACHMA_ROUNDS", 5);
-    let groups = rig.groups();
+    let groups = cluster.groups();
     let mut sent = Vec::new();
     let mut hits = 0;
     let mut kills = 0;
     while hits < wanted {
         kills += 1;
         assert!(kills <= 30 * wanted, "{kills} kills, and only {hits} came between prepare and decide");
-        let load = Load::start(&mut rig, Plan { clients: 32, across_percent: Some(100), ..Plan::default() });
-        load.wait_committed(50 + rig.rng.below(100) as usize);
-        let first = rig.rng.below(groups.len() as u64) as usize;
+        let load = Load::start(&mut cluster, Plan { clients: 32, across_percent: Some(100), ..Plan::default() });
+        load.wait_committed(50 + cluster.rng.below(100) as usize);
+        let first = cluster.rng.below(groups.len() as u64) as usize;
         let coordinator = groups[first];
         let participant = groups[(first + 1) % groups.len()];
-        let killed = rig.await_leader(coordinator, None);
-        let witness = rig.await_leader(participant, None);
-        until_one_has_voted(&rig, (participant, witness), coordinator);
-        rig.cluster.kill(killed).unwrap();
-        let orphans = voted(&rig, (participant, witness), coordinator);
-        let next = rig.await_leader(coordinator, Some(killed));
-        let undecided = orphans.difference(&decided_by_the_last(&rig, coordinator, next)).count();
+        let killed = cluster.await_leader(coordinator, None);
+        let witness = cluster.await_leader(participant, None);
+        until_one_has_voted(&cluster, (participant, witness), coordinator);
+        cluster.cluster.kill(killed).unwrap();
+        let orphans = voted(&cluster, (participant, witness), coordinator);
+        let next = cluster.await_leader(coordinator, Some(killed));
+        let undecided = orphans.difference(&decided_by_the_last(&cluster, coordinator, next)).count();
         println!("{coordinator}: {killed} was killed; of {} that had voted {undecided} were undecided", orphans.len());
         hits += u64::from(undecided > 0);
         load.wait_committed(50);
-        rig.start_node(killed);
+        cluster.start_node(killed);
         sent.extend(outcomes(&load.stop()));
     }
     println!("{hits} of {kills} kills came between prepare and decide");
-    rig.verify(&sent);
+    cluster.verify(&sent);
 }
 
 #[test]
 fn a_coordinator_lost_before_begin_is_chosen_ends_the_attempt_but_not_the_transfer() {
-    let mut rig = Rig::by_range("a_coordinator_lost_before_begin_is_chosen_ends_the_attempt_but_not_the_transfer");
-    let mut sent = warm_up(&mut rig);
+    let mut cluster = Rig::by_range("a_coordinator_lost_before_begin_is_chosen_ends_the_attempt_but_not_the_transfer");
+    let mut sent = warm_up(&mut cluster);
     for round in 0..setting("DRACHMA_ROUNDS", 5) {
-        let sending = transfer(rig.rng.next_u128(), 1 + u128::from(round), 3001, 1);
-        let client = rig.client.clone();
+        let sending = transfer(cluster.rng.next_u128(), 1 + u128::from(round), 3001, 1);
+        let client = cluster.client.clone();
         // The client has found the leader before the others are paused.
-        assert!(rig.block_on(client.read(sending.debit, None)).account.is_ok());
-        let answer = lose_coordinator(&mut rig, &sending, |rig, _| {
-            rig.runtime.spawn(async move { client.transfer(sending, None).await })
+        assert!(cluster.block_on(client.read(sending.debit, None)).account.is_ok());
+        let answer = lose_coordinator(&mut cluster, &sending, |cluster, _| {
+            cluster.runtime.spawn(async move { client.transfer(sending, None).await })
         });
-        let answer = rig.block_on(answer).unwrap();
+        let answer = cluster.block_on(answer).unwrap();
         assert_eq!(answer.status, Status::Committed, "{answer:?}");
         sent.push((sending, answer.status));
     }
-    rig.verify(&sent);
+    cluster.verify(&sent);
 }
 
 /// A client on its own thread, so that its time does not depend on the test.
-fn impatient(rig: &Rig, sending: Transfer) -> (mpsc::Sender<()>, JoinHandle<(Status, Duration)>) {
-    let options = rig.cluster.client_options(None);
+fn impatient(cluster: &Rig, sending: Transfer) -> (mpsc::Sender<()>, JoinHandle<(Status, Duration)>) {
+    let options = cluster.cluster.client_options(None);
     let (go, gone) = mpsc::channel();
     let (ready, is_ready) = mpsc::channel();
     let thread = std::thread::spawn(move || {
@@ -89,60 +89,61 @@ fn impatient(rig: &Rig, sending: Transfer) -> (mpsc::Sender<()>, JoinHandle<(Sta
 
 #[test]
 fn a_deadline_shorter_than_the_failover_ends_in_unknown_and_a_cancel_is_final_for_ever() {
-    let mut rig = Rig::by_range("a_deadline_shorter_than_the_failover_ends_in_unknown_and_a_cancel_is_final_for_ever");
-    let mut sent = warm_up(&mut rig);
+    let mut cluster =
+        Rig::by_range("a_deadline_shorter_than_the_failover_ends_in_unknown_and_a_cancel_is_final_for_ever");
+    let mut sent = warm_up(&mut cluster);
     let mut cancelled = Vec::new();
     for round in 0..setting("DRACHMA_ROUNDS", 2) {
-        let sending = transfer(rig.rng.next_u128(), 1 + u128::from(round), 3001, 1);
-        let (go, thread) = impatient(&rig, sending);
-        lose_coordinator(&mut rig, &sending, |_, _| go.send(()).unwrap());
+        let sending = transfer(cluster.rng.next_u128(), 1 + u128::from(round), 3001, 1);
+        let (go, thread) = impatient(&cluster, sending);
+        lose_coordinator(&mut cluster, &sending, |_, _| go.send(()).unwrap());
         let (status, took) = thread.join().unwrap();
         assert!(matches!(status, Status::Unknown | Status::Unavailable), "{status:?}");
         assert!(took < time_limit(Duration::from_secs(1)), "the client was told after {took:?}");
         let id = sending.id.to_string();
         let at = sending.debit.to_string();
         let began = Instant::now();
-        let settled = rig.cli(&["txn", "cancel", "--id", &id, "--account", &at, "--timeout", "10s"]);
+        let settled = cluster.cli(&["txn", "cancel", "--id", &id, "--account", &at, "--timeout", "10s"]);
         println!("{status:?} after {took:?}; settled within {:?}", began.elapsed());
         assert!(text(&settled.stdout).contains("cancelled"), "{settled:?}");
         cancelled.push(sending);
     }
-    let refused = |rig: &Rig| {
+    let refused = |cluster: &Rig| {
         for sending in &cancelled {
-            let again = rig.block_on(rig.client.transfer(*sending, Some(PATIENCE)));
+            let again = cluster.block_on(cluster.client.transfer(*sending, Some(PATIENCE)));
             assert_eq!(again.status, Status::Rejected(Reason::Cancelled), "{again:?}");
         }
     };
-    refused(&rig);
-    for node in rig.nodes() {
-        rig.cluster.kill(node).unwrap();
+    refused(&cluster);
+    for node in cluster.nodes() {
+        cluster.cluster.kill(node).unwrap();
     }
-    rig.start_all();
-    refused(&rig);
+    cluster.start_all();
+    refused(&cluster);
     sent.extend(cancelled.iter().map(|sending| (*sending, Status::Rejected(Reason::Cancelled))));
-    rig.verify(&sent);
+    cluster.verify(&sent);
 }
 
 /// The transfer is not sent again: the participant has to inquire, and learns that the attempt is aborted.
 #[test]
 fn a_coordinator_lost_together_with_its_client_leaves_nothing_in_doubt() {
-    let mut rig = Rig::by_range("a_coordinator_lost_together_with_its_client_leaves_nothing_in_doubt");
-    let mut sent = warm_up(&mut rig);
+    let mut cluster = Rig::by_range("a_coordinator_lost_together_with_its_client_leaves_nothing_in_doubt");
+    let mut sent = warm_up(&mut cluster);
     for round in 0..setting("DRACHMA_ROUNDS", 5) {
-        let sending = transfer(rig.rng.next_u128(), 1 + u128::from(round), 3001, 1);
-        lose_coordinator(&mut rig, &sending, |rig, leader| {
-            rig.caller(leader).ask(1, COORDINATOR.0, batch(CommandKind::TransfersAcross, &[sending]));
+        let sending = transfer(cluster.rng.next_u128(), 1 + u128::from(round), 3001, 1);
+        lose_coordinator(&mut cluster, &sending, |cluster, leader| {
+            cluster.caller(leader).ask(1, COORDINATOR.0, batch(CommandKind::TransfersAcross, &[sending]));
         });
-        let witness = rig.await_leader(PARTICIPANT, None);
+        let witness = cluster.await_leader(PARTICIPANT, None);
         let end = Instant::now() + PATIENCE;
-        while !voted(&rig, (PARTICIPANT, witness), COORDINATOR).is_empty() {
+        while !voted(&cluster, (PARTICIPANT, witness), COORDINATOR).is_empty() {
             assert!(Instant::now() < end, "{sending:?} stays in doubt");
         }
-        let settled = rig.block_on(rig.client.settle((&sending).into(), None)).status;
+        let settled = cluster.block_on(cluster.client.settle((&sending).into(), None)).status;
         assert_eq!(settled, Status::Rejected(Reason::Cancelled), "an attempt without Begin has no effect");
         sent.push((sending, settled));
     }
-    rig.verify(&sent);
+    cluster.verify(&sent);
 }
 
 const COORDINATOR: GroupId = GroupId(1);
@@ -150,16 +151,16 @@ const PARTICIPANT: GroupId = GroupId(2);
 
 /// Writes two entries in the coordinator's group. Until a follower has stored that the group's first entry is chosen, a
 /// majority without the first leader does not continue, which is not what this tests.
-fn warm_up(rig: &mut Rig) -> Vec<(Transfer, Status)> {
+fn warm_up(cluster: &mut Rig) -> Vec<(Transfer, Status)> {
     let mut sent = Vec::new();
     for _ in 0..2 {
-        let moving = transfer(rig.rng.next_u128(), 2999, 2998, 1);
-        let status = rig.block_on(rig.client.transfer(moving, None)).status;
+        let moving = transfer(cluster.rng.next_u128(), 2999, 2998, 1);
+        let status = cluster.block_on(cluster.client.transfer(moving, None)).status;
         assert_eq!(status, Status::Committed);
         sent.push((moving, status));
     }
-    for node in rig.members(COORDINATOR) {
-        assert!(rig.runtime.block_on(rig.cluster.wait_caught_up(node, PATIENCE)), "{node} has not caught up");
+    for node in cluster.members(COORDINATOR) {
+        assert!(cluster.runtime.block_on(cluster.cluster.wait_caught_up(node, PATIENCE)), "{node} has not caught up");
     }
     sent
 }
@@ -167,53 +168,53 @@ fn warm_up(rig: &mut Rig) -> Vec<(Transfer, Status)> {
 /// Pauses the coordinator's followers, so that its leader cannot even get a Begin chosen. Then `send` sends a request
 /// to that leader, which is killed when the participant has voted. The followers are killed too, because Begin may be
 /// waiting in their sockets, and they elect one of them before the old leader comes back.
-fn lose_coordinator<T>(rig: &mut Rig, sending: &Transfer, send: impl FnOnce(&Rig, NodeId) -> T) -> T {
-    let killed = rig.await_leader(COORDINATOR, None);
-    let at = (PARTICIPANT, rig.await_leader(PARTICIPANT, None));
-    let others: Vec<NodeId> = rig.members(COORDINATOR).into_iter().filter(|node| *node != killed).collect();
+fn lose_coordinator<T>(cluster: &mut Rig, sending: &Transfer, send: impl FnOnce(&Rig, NodeId) -> T) -> T {
+    let killed = cluster.await_leader(COORDINATOR, None);
+    let at = (PARTICIPANT, cluster.await_leader(PARTICIPANT, None));
+    let others: Vec<NodeId> = cluster.members(COORDINATOR).into_iter().filter(|node| *node != killed).collect();
     for node in &others {
-        kill_process(rig.process(*node), Signal::STOP).unwrap();
+        kill_process(cluster.process(*node), Signal::STOP).unwrap();
     }
-    let sent = send(rig, killed);
-    let has_voted = || voted(rig, at, COORDINATOR).iter().any(|(txn, _)| *txn == sending.into());
+    let sent = send(cluster, killed);
+    let has_voted = || voted(cluster, at, COORDINATOR).iter().any(|(txn, _)| *txn == sending.into());
     let end = Instant::now() + PATIENCE;
     while !has_voted() {
         assert!(Instant::now() < end, "{sending:?} is not prepared");
     }
-    rig.cluster.kill(killed).unwrap();
-    let has_voted = voted(rig, at, COORDINATOR).iter().any(|(txn, _)| *txn == sending.into());
+    cluster.cluster.kill(killed).unwrap();
+    let has_voted = voted(cluster, at, COORDINATOR).iter().any(|(txn, _)| *txn == sending.into());
     assert!(has_voted, "a participant that voted yes never decides alone");
     for node in &others {
-        rig.cluster.kill(*node).unwrap();
-        rig.cluster.start(*node).unwrap();
+        cluster.cluster.kill(*node).unwrap();
+        cluster.cluster.start(*node).unwrap();
     }
     for node in &others {
-        rig.runtime.block_on(rig.cluster.wait_ready(*node, PATIENCE)).unwrap();
+        cluster.runtime.block_on(cluster.cluster.wait_ready(*node, PATIENCE)).unwrap();
     }
-    rig.await_leader(COORDINATOR, Some(killed));
-    rig.start_node(killed);
+    cluster.await_leader(COORDINATOR, Some(killed));
+    cluster.start_node(killed);
     sent
 }
 
 /// The transactions prepared at a participant's replica that this group decides.
-fn voted(rig: &Rig, (group, node): (GroupId, NodeId), coordinator: GroupId) -> BTreeSet<(TxnId, Attempt)> {
-    let page = rig.in_doubt(node, group).expect("the participant serves");
+fn voted(cluster: &Rig, (group, node): (GroupId, NodeId), coordinator: GroupId) -> BTreeSet<(TxnId, Attempt)> {
+    let page = cluster.in_doubt(node, group).expect("the participant serves");
     let rows = page.rows.iter().filter(|row| !row.waiting && row.attempt.home == coordinator);
     rows.map(|row| (row.txn, row.attempt)).collect()
 }
 
-fn until_one_has_voted(rig: &Rig, at: (GroupId, NodeId), coordinator: GroupId) {
+fn until_one_has_voted(cluster: &Rig, at: (GroupId, NodeId), coordinator: GroupId) {
     let end = Instant::now() + PATIENCE;
-    while voted(rig, at, coordinator).is_empty() {
+    while voted(cluster, at, coordinator).is_empty() {
         assert!(Instant::now() < end, "no transaction was in doubt");
     }
 }
 
 /// The decisions of the previous leader, according to the group's log.
-fn decided_by_the_last(rig: &Rig, group: GroupId, leader: NodeId) -> BTreeSet<(TxnId, Attempt)> {
+fn decided_by_the_last(cluster: &Rig, group: GroupId, leader: NodeId) -> BTreeSet<(TxnId, Attempt)> {
     let mut decided = BTreeSet::new();
     let mut before = BTreeSet::new();
-    for entry in rig.entries(leader, group) {
+    for entry in cluster.entries(leader, group) {
         match entry.content {
             Content::Members(_) => {}
             Content::LeaderStart(_) => before = decided.clone(),

@@ -50,28 +50,30 @@ impl Rig {
 fn one_clock_that_is_an_hour_ahead_moves_no_date_and_a_restart_loses_no_time() {
     let clocks = "\n[chaos]\nallowed = true\nclocks.n1 = \"1h\"\n";
     let settings = Settings::parse(&format!("{}{clocks}", Settings::by_range().to_toml()), "cluster.toml").unwrap();
-    let mut rig = Rig::start_with("dates", settings);
-    let first = rig.dated(1);
-    assert!(rig.posted(G1, 1, Some(first)).is_empty(), "the moment itself is not included");
-    rig.until("the wrong clock is named", || text(&rig.cli(&["status"]).stdout).contains("n1 +3600"));
+    let mut cluster = Rig::start_with("dates", settings);
+    let first = cluster.dated(1);
+    assert!(cluster.posted(G1, 1, Some(first)).is_empty(), "the moment itself is not included");
+    cluster.until("the wrong clock is named", || text(&cluster.cli(&["status"]).stdout).contains("n1 +3600"));
 
     // The timeout expires while all nodes are down.
-    let pend = Pend { transfer: transfer(2, 1, 2, 3), timeout: Some(Span::from_millis(1)) };
-    assert_eq!(rig.block_on(rig.client.pend(pend, Some(PATIENCE))).status, Status::Committed);
-    for node in rig.nodes() {
-        rig.cluster.kill(node).unwrap();
+    let timed_hold = Pend { transfer: transfer(2, 1, 2, 3), timeout: Some(Span::from_millis(1)) };
+    assert_eq!(cluster.block_on(cluster.client.pend(timed_hold, Some(PATIENCE))).status, Status::Committed);
+    for node in cluster.nodes() {
+        cluster.cluster.kill(node).unwrap();
     }
-    rig.start_all();
-    let leader = rig.await_leader(G1, None);
-    assert!(rig.dated(3) > first, "{leader} goes on");
+    cluster.start_all();
+    let leader = cluster.await_leader(G1, None);
+    assert!(cluster.dated(3) > first, "{leader} goes on");
     let end = Instant::now() + PATIENCE;
     loop {
-        let ListedRows::Pending(rows) = rig.rows(G1, ListOf::Pending(AccountId(1)), None) else { panic!("pending") };
+        let ListedRows::Pending(rows) = cluster.rows(G1, ListOf::Pending(AccountId(1)), None) else {
+            panic!("pending")
+        };
         if rows[0].state == PendingState::Expired && rows[0].ended_at >= rows[0].expires_at {
             break;
         }
         assert!(Instant::now() < end, "its time is over: {rows:?}");
     }
 
-    assert_eq!(rig.members(G1)[0], NodeId(1), "the wrong clock is the first leader's");
+    assert_eq!(cluster.members(G1)[0], NodeId(1), "the wrong clock is the first leader's");
 }

@@ -1,4 +1,4 @@
-//! Runs the commands of `docs/guides/deploy.md` on hosts in namespaces.
+//! Runs the commands of `docs/operations/deploy.md` on hosts in namespaces.
 
 use std::process::Command;
 

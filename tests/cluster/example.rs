@@ -10,9 +10,9 @@ use crate::support::{Rig, Scratch, text};
 #[ignore = "slow: ./check.sh slow-tests"]
 fn the_example_of_the_client_library_moves_money() {
     let example = build(&Scratch::new("outside").0);
-    let mut rig = Rig::by_range("the_example_of_the_client_library_moves_money");
+    let mut cluster = Rig::by_range("the_example_of_the_client_library_moves_money");
     let run = || {
-        let endpoints = rig.cluster.endpoints().join(",");
+        let endpoints = cluster.cluster.endpoints().join(",");
         let output = Command::new(&example).env("DRACHMA_ENDPOINTS", endpoints).output().unwrap();
         assert!(output.status.success(), "{}{}", text(&output.stdout), text(&output.stderr));
         text(&output.stdout)
@@ -25,7 +25,7 @@ fn the_example_of_the_client_library_moves_money() {
     assert!(second.contains("after: 0 and 20"), "{second}");
     let id = first.lines().find_map(|line| line.strip_prefix("committed: ")).unwrap();
     let id = u128::from_str_radix(id, 16).unwrap();
-    rig.verify(&[(crate::support::transfer(id, 1, 2, 10), drachma_client::Status::Committed)]);
+    cluster.verify(&[(crate::support::transfer(id, 1, 2, 10), drachma_client::Status::Committed)]);
 }
 
 /// Builds the example as a crate outside the workspace, as a user does: the client library must provide all types that

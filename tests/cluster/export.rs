@@ -13,14 +13,14 @@ use crate::support::{Rig, configuration, text};
 
 /// The objects that a command prints.
 #[track_caller]
-fn rows(rig: &Rig, line: &str) -> Vec<Value> {
-    let said = rig.says(0, &format!("{line} --output json"));
-    objects(&said.lines().filter(|it| it.starts_with('{')).collect::<Vec<_>>().join("\n"))
+fn rows(cluster: &Rig, line: &str) -> Vec<Value> {
+    let output = cluster.says(0, &format!("{line} --output json"));
+    objects(&output.lines().filter(|line| line.starts_with('{')).collect::<Vec<_>>().join("\n"))
 }
 
-fn files(rig: &Rig, directory: &str) -> BTreeMap<String, String> {
-    let entries = fs::read_dir(rig.scratch.0.join(directory)).unwrap().map(Result::unwrap);
-    entries.map(|it| (it.file_name().into_string().unwrap(), fs::read_to_string(it.path()).unwrap())).collect()
+fn files(cluster: &Rig, directory: &str) -> BTreeMap<String, String> {
+    let entries = fs::read_dir(cluster.scratch.0.join(directory)).unwrap().map(Result::unwrap);
+    entries.map(|entry| (entry.file_name().into_string().unwrap(), fs::read_to_string(entry.path()).unwrap())).collect()
 }
 
 /// These columns of the rows of ledger 978.
@@ -30,15 +30,15 @@ fn columns(file: &str, names: &str) -> Vec<String> {
     objects(file).iter().filter(|row| row["ledger"] == 978).map(line).collect()
 }
 
-fn printed(rig: &Rig, line: &str) -> String {
-    let output = rig.cli(&line.split(' ').chain(["--timeout", "30s"]).collect::<Vec<_>>());
+fn printed(cluster: &Rig, line: &str) -> String {
+    let output = cluster.cli(&line.split(' ').chain(["--timeout", "30s"]).collect::<Vec<_>>());
     assert!(output.status.success(), "{line}: {}", text(&output.stderr));
     text(&output.stdout)
 }
 
 #[test]
 fn a_cluster_and_its_backup_give_the_same_books_as_of_a_moment() {
-    let mut rig = Rig::start("export", &configuration(2, &[&[1], &[2]]));
+    let mut cluster = Rig::start("export", &configuration(2, &[&[1], &[2]]));
     for line in [
         "ledger define EUR --number 978 --scale 2",
         "account create bank --ledger EUR --rule none --code 2",
@@ -49,70 +49,74 @@ fn a_cluster_and_its_backup_give_the_same_books_as_of_a_moment() {
         "transfer 1 1001 3",
         "account move 1 g2",
     ] {
-        rig.says(0, line);
+        cluster.says(0, line);
     }
-    let trial = |rig: &Rig, words: &str| {
+    let trial = |cluster: &Rig, words: &str| {
         ["EUR", "978", "1"]
-            .map(|ledger| printed(rig, &format!("ledger trial-balance --ledger {ledger} --as csv{words}")))
+            .map(|ledger| printed(cluster, &format!("ledger trial-balance --ledger {ledger} --as csv{words}")))
     };
-    let live = trial(&rig, "");
+    let live = trial(&cluster, "");
     assert_eq!(live[0], live[1], "a ledger's number also gives decimals");
     assert!(
         live[0].starts_with("code,accounts,debits,credits,balance\n") && live[0].ends_with("all,3,50.00,50.00,0.00\n")
     );
-    let cursor = format!("--cursor {}", rows(&rig, "ledger export then")[0]["cursor"].as_str().unwrap());
-    rig.says(0, "txn capture card 12.00 --name paid");
+    let cursor = format!("--cursor {}", rows(&cluster, "ledger export then")[0]["cursor"].as_str().unwrap());
+    cluster.says(0, "txn capture card 12.00 --name paid");
     let at =
-        format!("--at {}", rows(&rig, "account statement shop --ledger EUR")[0]["data"][0]["at"].as_str().unwrap());
+        format!("--at {}", rows(&cluster, "account statement shop --ledger EUR")[0]["data"][0]["at"].as_str().unwrap());
 
-    rig.says(0, &format!("ledger export dated {at} --as jsonl"));
-    let dated = files(&rig, "dated");
+    cluster.says(0, &format!("ledger export dated {at} --as jsonl"));
+    let dated = files(&cluster, "dated");
     let accounts = "name balance debits_pending";
     assert_eq!(columns(&dated["accounts.jsonl"], accounts), ["alice 5000 1500", "bank -5000 0", "shop 0 0"]);
     assert_eq!(columns(&dated["transfers.jsonl"], "name reference credit_name amount"), ["top-up inv-1 alice 5000"]);
     assert_eq!(columns(&dated["holds.jsonl"], "name state posted"), ["card pending 0"]);
     assert_eq!(columns(&dated["ledgers.jsonl"], "name"), ["EUR"]);
     for moment in [&at, &cursor] {
-        assert_eq!(trial(&rig, &format!(" {moment}")), live, "{moment}");
+        assert_eq!(trial(&cluster, &format!(" {moment}")), live, "{moment}");
     }
-    rig.says(0, "backup saved");
+    cluster.says(0, "backup saved");
     let streams = ["", " --keys k", " --ledger EUR --account shop", &cursor.replace("--cursor", " --from")]
-        .map(|words| (format!("changes --backup saved{words}"), printed(&rig, &format!("changes{words}"))));
-    saves_moved_accounts(&rig);
-    refuses_bad_input(&rig, &cursor);
-    escapes_text_in_files_and_output(&rig);
+        .map(|words| (format!("changes --backup saved{words}"), printed(&cluster, &format!("changes{words}"))));
+    saves_moved_accounts(&cluster);
+    refuses_bad_input(&cluster, &cursor);
+    escapes_text_in_files_and_output(&cluster);
 
-    for node in rig.nodes() {
-        rig.cluster.kill(node).unwrap();
+    for node in cluster.nodes() {
+        cluster.cluster.kill(node).unwrap();
     }
-    rig.says(0, &format!("ledger export dated-again {at} --as jsonl --backup saved"));
-    rig.says(0, &format!("ledger export then-again {cursor} --backup saved"));
-    assert!(files(&rig, "dated-again") == dated && files(&rig, "then-again") == files(&rig, "then"));
-    assert_eq!(trial(&rig, &format!(" {at} --backup saved")), live);
-    rig.says(0, "ledger export end --as jsonl --backup saved");
-    let end = files(&rig, "end");
+    cluster.says(0, &format!("ledger export dated-again {at} --as jsonl --backup saved"));
+    cluster.says(0, &format!("ledger export then-again {cursor} --backup saved"));
+    assert!(files(&cluster, "dated-again") == dated && files(&cluster, "then-again") == files(&cluster, "then"));
+    assert_eq!(trial(&cluster, &format!(" {at} --backup saved")), live);
+    cluster.says(0, "ledger export end --as jsonl --backup saved");
+    let end = files(&cluster, "end");
     assert_eq!(columns(&end["accounts.jsonl"], accounts), ["alice 3800 0", "bank -5000 0", "shop 1200 0"]);
     assert_eq!(columns(&end["holds.jsonl"], "name state posted"), ["card posted 1200"]);
     for (line, expected) in streams {
-        assert!(!expected.is_empty() && printed(&rig, &line) == expected, "{line}");
+        assert!(!expected.is_empty() && printed(&cluster, &line) == expected, "{line}");
     }
-    rig.expect(2, &format!("changes --backup saved --from {:032x}-{:016x}", 1, 1), "another cluster");
-    refuses_wrong_books(&rig, &at);
+    cluster.expect(2, &format!("changes --backup saved --from {:032x}-{:016x}", 1, 1), "another cluster");
+    refuses_wrong_books(&cluster, &at);
 }
 
 /// Adds a check that the books do not match to the last object, which stays intact.
-fn refuses_wrong_books(rig: &Rig, at: &str) {
-    let last = fs::read_dir(rig.scratch.0.join("saved/changes")).unwrap().map(|it| it.unwrap().path()).max().unwrap();
+fn refuses_wrong_books(cluster: &Rig, at: &str) {
+    let last = fs::read_dir(cluster.scratch.0.join("saved/changes"))
+        .unwrap()
+        .map(|entry| entry.unwrap().path())
+        .max()
+        .unwrap();
     let envelope = Envelope::open(&fs::read(&last).unwrap().into()).unwrap();
     let mut link: Link = from_slice(&envelope.content).unwrap();
     link.parts.push(Part::Check(Check { cut: link.tip.end, sums: Default::default(), keys: None }).pack().unwrap());
     fs::write(last, Envelope { content: to_vec(&link).into(), ..envelope }.seal()).unwrap();
     for command in ["ledger export wrong", "ledger trial-balance --ledger EUR"] {
-        rig.expect(1, &format!("{command} {at} --backup saved"), "the books are wrong");
+        cluster.expect(1, &format!("{command} {at} --backup saved"), "the books are wrong");
     }
 }
 
-fn escapes_text_in_files_and_output(rig: &Rig) {
+fn escapes_text_in_files_and_output(cluster: &Rig) {
     // As TOML, in CSV, and in JSON.
     let references = [
         (r"a\u0000b", r"a\u{0}b", r"a\u{0}b"),
@@ -126,14 +130,14 @@ fn escapes_text_in_files_and_output(rig: &Rig) {
                 r#"{{"id": "{name}-{index}", "reference": "{reference}", {hold}
                 "transfers": [{{"ledger": "EUR", "from": "bank", "to": "shop", "amount": "1.00"}}]}}"#
             );
-            rig.scratch.file("text.json", &text);
-            rig.says(0, "txn run text.json");
+            cluster.scratch.file("text.json", &text);
+            cluster.says(0, "txn run text.json");
         }
     }
-    rig.says(0, "ledger export text");
-    rig.says(0, "ledger export text-json --as jsonl");
-    let csv = files(rig, "text");
-    let json = files(rig, "text-json");
+    cluster.says(0, "ledger export text");
+    cluster.says(0, "ledger export text-json --as jsonl");
+    let csv = files(cluster, "text");
+    let json = files(cluster, "text-json");
     for (index, (_, in_csv, in_json)) in references.iter().enumerate() {
         for (file, name) in [("transfers", format!("paid-{index}")), ("holds", format!("held-{index}"))] {
             assert!(csv[&format!("{file}.csv")].contains(&format!("\",{name},{in_csv},")), "{name}");
@@ -142,7 +146,7 @@ fn escapes_text_in_files_and_output(rig: &Rig) {
         }
     }
     let hostile = "\u{1b}[2K\u{9b}\u{202e}";
-    rig.says(0, &format!("kv put k/{hostile} {hostile}"));
+    cluster.says(0, &format!("kv put k/{hostile} {hostile}"));
     for (status, line) in [
         (0, "account statement shop --ledger EUR".to_owned()),
         (0, "txn show paid-2".to_owned()),
@@ -152,23 +156,26 @@ fn escapes_text_in_files_and_output(rig: &Rig) {
         (0, format!("backup b{hostile}")),
         (2, format!("balance 1 --level {hostile}")),
     ] {
-        let said = rig.says(status, &line);
-        assert!(said.contains("202e") && !said.contains(['\0', '\u{1b}', '\u{9b}', '\u{202e}']), "{line:?}: {said:?}");
+        let output = cluster.says(status, &line);
+        assert!(
+            output.contains("202e") && !output.contains(['\0', '\u{1b}', '\u{9b}', '\u{202e}']),
+            "{line:?}: {output:?}"
+        );
     }
 }
 
-fn saves_moved_accounts(rig: &Rig) {
-    assert_eq!(rows(rig, "reshard export hosts.txt")[0]["moves"], 1);
+fn saves_moved_accounts(cluster: &Rig) {
+    assert_eq!(rows(cluster, "reshard export hosts.txt")[0]["moves"], 1);
     // As after a restore.
-    rig.says(0, "account move 1 g1");
-    rig.expect(2, "reshard export hosts.txt", "hosts.txt exists");
-    rig.expect(0, "reshard apply hosts.txt", "1 account moved");
-    rig.says(0, "reshard export hosts-again.txt");
-    let [first, second] = ["hosts.txt", "hosts-again.txt"].map(|name| fs::read(rig.scratch.0.join(name)).unwrap());
+    cluster.says(0, "account move 1 g1");
+    cluster.expect(2, "reshard export hosts.txt", "hosts.txt exists");
+    cluster.expect(0, "reshard apply hosts.txt", "1 account moved");
+    cluster.says(0, "reshard export hosts-again.txt");
+    let [first, second] = ["hosts.txt", "hosts-again.txt"].map(|name| fs::read(cluster.scratch.0.join(name)).unwrap());
     assert_eq!(text(&first), text(&second));
 }
 
-fn refuses_bad_input(rig: &Rig, cursor: &str) {
+fn refuses_bad_input(cluster: &Rig, cursor: &str) {
     let unreached = format!("{}-7fffffffffffffff", &cursor[.."--cursor ".len() + 32]);
     for (status, words, part) in [
         (2, "then".to_owned(), "then exists"),
@@ -179,18 +186,21 @@ fn refuses_bad_input(rig: &Rig, cursor: &str) {
         (2, format!("bad --cursor {:032x}-{:016x}", 1, 1), "another cluster"),
         (3, format!("bad {unreached}"), "`drachma status`"),
     ] {
-        rig.expect(status, &format!("ledger export {words}"), part);
+        cluster.expect(status, &format!("ledger export {words}"), part);
     }
 
     // This export cannot end by itself, so it is killed while it runs.
     let left = || {
-        let names = fs::read_dir(&rig.scratch.0).unwrap().map(|it| it.unwrap().file_name().into_string().unwrap());
+        let names =
+            fs::read_dir(&cluster.scratch.0).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
         names.filter(|name| name.starts_with("bad")).into_iter().collect::<Vec<_>>()
     };
     assert!(left().is_empty(), "a failed export leaves nothing: {:?}", left());
-    let mut export = rig.spawn(&format!("ledger export bad {unreached} --timeout 10m"));
-    rig.until("the export has begun", || !left().is_empty());
+    let mut export = cluster.spawn(&format!("ledger export bad {unreached} --timeout 10m"));
+    cluster.until("the export has begun", || !left().is_empty());
     export.kill().unwrap();
     export.wait().unwrap();
-    assert!(left().iter().all(|it| it.starts_with("bad.partial-") && !files(rig, it).contains_key("export.json")));
+    assert!(
+        left().iter().all(|name| name.starts_with("bad.partial-") && !files(cluster, name).contains_key("export.json"))
+    );
 }

@@ -41,19 +41,19 @@ impl Desk {
         up["http"].as_array().unwrap().iter().map(port).collect()
     }
 
-    /// Lets commands begin at the same moment, once each has found the data directory in use. Returns their exit statuses, and
-    /// their standard errors.
+    /// Lets commands begin at the same moment, once each has found the data directory in use. Returns their exit
+    /// statuses, and their standard errors.
     fn race<const N: usize>(&self, lines: [&str; N]) -> [(i32, String); N] {
         let lock = DirectoryLock::create(self.0.0.join("data").as_path()).unwrap();
         let waiting = lines.map(|line| {
             let mut command = command(&self.0.0, &Desk::words(line));
             let mut child = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
-            let mut said = BufReader::new(child.stderr.take().unwrap()).lines().map(Result::unwrap);
-            assert!(said.any(|it| it.contains("waiting for another command")), "`{line}` has not waited");
-            (child, said)
+            let mut output = BufReader::new(child.stderr.take().unwrap()).lines().map(Result::unwrap);
+            assert!(output.any(|printed| printed.contains("waiting for another command")), "`{line}` has not waited");
+            (child, output)
         });
         drop(lock);
-        waiting.map(|(mut child, said)| (child.wait().unwrap().code().unwrap(), said.collect()))
+        waiting.map(|(mut child, output)| (child.wait().unwrap().code().unwrap(), output.collect()))
     }
 
     /// The response to a request with the owner's token.
@@ -87,20 +87,20 @@ pub(crate) fn row_of_ports(count: usize) -> (ports::Ports, u16) {
 
 #[test]
 fn the_example_in_the_help_works_beside_another_cluster() {
-    let desk = Desk::new("example");
+    let workdir = Desk::new("example");
     let other = Desk::new("other");
-    let help = text(&desk.0.run(&["--help"]).stdout);
+    let help = text(&workdir.0.run(&["--help"]).stdout);
     let lines = help.lines().take(11).filter_map(|line| line.strip_prefix("  drachma "));
     let example: Vec<(&str, &str)> = lines.map(|line| line.split_once("# ").unwrap_or((line, ""))).collect();
     let [(up, _), (define, _), (bank, _), (customer, _), (pay, _), (balance, expected)] = example[..] else {
         panic!("{help}")
     };
-    assert!(desk.says(&format!("{up} --port 0")).contains("up: 1 node, 3 groups"));
+    assert!(workdir.says(&format!("{up} --port 0")).contains("up: 1 node, 3 groups"));
     let [port] = other.up("--single --port 0")[..] else { panic!("one node") };
     for line in [define, bank, customer, pay, pay] {
-        desk.says(line);
+        workdir.says(line);
     }
-    assert_eq!(format!("prints {}", desk.says(balance).trim()), expected);
+    assert_eq!(format!("prints {}", workdir.says(balance).trim()), expected);
     assert!(!customer.contains("--rule"), "a customer must not be able to overdraw");
     other.refuses(balance, 2, "no ledger is named EUR");
     assert!(other.get(port, "/").contains("<title>") && other.get(port, "/v1/whoami").contains(r#""owner""#));
@@ -131,130 +131,130 @@ fn a_node_without_data_lists_the_commands_that_start_it() {
 
 #[test]
 fn commands_that_start_and_stop_a_cluster_take_turns() {
-    let desk = Desk::new("turns");
+    let workdir = Desk::new("turns");
     let (_ports, port) = row_of_ports(2);
     let up = format!("up --detach --single --port {port}");
     let fresh = format!("{up} --fresh --yes");
-    let mut ended = desk.race([up.as_str(), &up, &fresh]);
+    let mut ended = workdir.race([up.as_str(), &up, &fresh]);
     ended.sort();
     assert_eq!(ended.each_ref().map(|(status, _)| *status), [0, 2, 2], "{ended:?}");
-    assert!(ended[1..].iter().all(|(_, said)| said.contains("n1 is already running")), "{ended:?}");
-    desk.says("kv put a b");
+    assert!(ended[1..].iter().all(|(_, output)| output.contains("n1 is already running")), "{ended:?}");
+    workdir.says("kv put a b");
 
     // In either order, no node is left that `down` cannot find.
-    desk.says("node stop n1");
-    assert_eq!(desk.race(["down", "node start n1"])[0].0, 0);
+    workdir.says("node stop n1");
+    assert_eq!(workdir.race(["down", "node start n1"])[0].0, 0);
     assert!(TcpStream::connect(("127.0.0.1", port + 1)).is_err());
-    let [(started, _), (stopped, _)] = desk.race([up.as_str(), "down"]);
+    let [(started, _), (stopped, _)] = workdir.race([up.as_str(), "down"]);
     assert_eq!((started, TcpStream::connect(("127.0.0.1", port + 1)).is_ok()), (0, stopped != 0));
 }
 
 #[test]
 fn a_directory_keeps_single_and_port_until_it_is_fresh() {
-    let desk = Desk::new("kept");
+    let workdir = Desk::new("kept");
     let (_ports, port) = row_of_ports(6);
     let nodes = "[[node]]\nid = 'n1'\n[[node]]\nid = 'n2'\n[[node]]\nid = 'n3'\n[[group]]\nid = 'g1'\nnodes = ['n1', 'n2', 'n3']";
     let config = |name: &str| format!("[cluster]\nname = '{name}'\nbase_port = {}\n[tls]\n{nodes}", port + 3);
-    desk.0.file("cluster.toml", &config("shop"));
-    assert_eq!(desk.up(&format!("--single --port {port}")), [port]);
-    desk.says("kv put a b");
+    workdir.0.file("cluster.toml", &config("shop"));
+    assert_eq!(workdir.up(&format!("--single --port {port}")), [port]);
+    workdir.says("kv put a b");
     for line in ["node stop n1", "node start all", "cluster health", "cluster audit", "cluster config check", "down"] {
-        desk.says(line);
+        workdir.says(line);
     }
-    assert_eq!(desk.up(""), [port]);
-    assert!(desk.says("node list").contains(&format!("127.0.0.1:{}", port + 1)));
-    desk.refuses("up --single", 2, "n1 is already running");
+    assert_eq!(workdir.up(""), [port]);
+    assert!(workdir.says("node list").contains(&format!("127.0.0.1:{}", port + 1)));
+    workdir.refuses("up --single", 2, "n1 is already running");
 
     // Another cluster's configuration is not changed, though it has the same data directory.
-    desk.0.file("remote.toml", &config("remote"));
-    desk.refuses("node stop n4 --config remote.toml", 2, "there is no node n4 in remote.toml\n");
+    workdir.0.file("remote.toml", &config("remote"));
+    workdir.refuses("node stop n4 --config remote.toml", 2, "there is no node n4 in remote.toml\n");
 
-    desk.says("down");
-    assert_eq!(desk.up(&format!("--port {}", port + 4)), [port + 4]);
-    assert!(desk.says("kv get a").contains('b'));
-    desk.says("down");
-    assert_eq!(desk.up("--fresh --yes"), [port + 2, port + 1, port]);
-    desk.says("down");
-    desk.refuses("up --single", 2, "add --fresh to delete it");
+    workdir.says("down");
+    assert_eq!(workdir.up(&format!("--port {}", port + 4)), [port + 4]);
+    assert!(workdir.says("kv get a").contains('b'));
+    workdir.says("down");
+    assert_eq!(workdir.up("--fresh --yes"), [port + 2, port + 1, port]);
+    workdir.says("down");
+    workdir.refuses("up --single", 2, "add --fresh to delete it");
     // As on one host of that cluster.
-    std::fs::remove_dir_all(desk.0.path("data/n3")).unwrap();
-    std::fs::rename(desk.0.path("data/n2"), desk.0.path("n2")).unwrap();
-    desk.refuses("up --single", 2, "has a cluster of several nodes");
-    std::fs::rename(desk.0.path("n2"), desk.0.path("data/n2")).unwrap();
-    assert_eq!(desk.up("--single --fresh --yes"), [port + 2]);
-    assert!(!desk.0.0.join("data/n2").exists());
+    std::fs::remove_dir_all(workdir.0.path("data/n3")).unwrap();
+    std::fs::rename(workdir.0.path("data/n2"), workdir.0.path("n2")).unwrap();
+    workdir.refuses("up --single", 2, "has a cluster of several nodes");
+    std::fs::rename(workdir.0.path("n2"), workdir.0.path("data/n2")).unwrap();
+    assert_eq!(workdir.up("--single --fresh --yes"), [port + 2]);
+    assert!(!workdir.0.0.join("data/n2").exists());
 }
 
 #[test]
 fn port_moves_every_port_of_every_node_or_changes_nothing() {
-    let desk = Desk::new("moved");
+    let workdir = Desk::new("moved");
     let (_ports, first) = row_of_ports(14);
     let nodes = "[[node]]\nid = 'n1'\n[[group]]\nid = 'g1'\nnodes = ['n1']";
-    desk.0.file("cluster.toml", &format!("[tls]\n[metrics]\naddress = '127.0.0.1:7103'\n{nodes}"));
+    workdir.0.file("cluster.toml", &format!("[tls]\n[metrics]\naddress = '127.0.0.1:7103'\n{nodes}"));
     let port = first + 1;
     for (offset, verb) in [(0, "serve HTTP"), (1, "listen"), (3, "serve metrics")] {
         let _holder = TcpListener::bind(("127.0.0.1", port + offset)).unwrap();
-        desk.refuses(&format!("up --port {port}"), 2, &format!("{} is in use, so n1 cannot {verb}", port + offset));
+        workdir.refuses(&format!("up --port {port}"), 2, &format!("{} is in use, so n1 cannot {verb}", port + offset));
     }
-    desk.refuses("up --port 65535", 2, "cluster.toml with --port 65535: port 7101 would move to 65536");
-    assert!(!desk.0.0.join("data").exists());
+    workdir.refuses("up --port 65535", 2, "cluster.toml with --port 65535: port 7101 would move to 65536");
+    assert!(!workdir.0.0.join("data").exists());
 
-    desk.up(&format!("--port {port}"));
-    desk.says("up --join n2");
-    desk.says("down");
+    workdir.up(&format!("--port {port}"));
+    workdir.says("up --join n2");
+    workdir.says("down");
     let port = port + 7;
-    assert_eq!(desk.up(&format!("--port {port}")), [port, port - 1]);
+    assert_eq!(workdir.up(&format!("--port {port}")), [port, port - 1]);
     for node in 0..2 {
-        assert!(desk.get(port - node, "/v1/health").starts_with("HTTP/1.1 200"));
+        assert!(workdir.get(port - node, "/v1/health").starts_with("HTTP/1.1 200"));
         assert!(TcpStream::connect(("127.0.0.1", port + 1 + node)).is_ok());
-        assert!(desk.get(port + 3 + node, "/metrics").contains("drachma_"));
+        assert!(workdir.get(port + 3 + node, "/metrics").contains("drachma_"));
     }
     assert!((first..first + 7).all(|old| TcpListener::bind(("127.0.0.1", old)).is_ok()));
 }
 
 #[test]
 fn the_usual_mistakes_say_what_to_do() {
-    let desk = Desk::new("mistakes");
-    let port = desk.up("--single --port 0")[0];
-    desk.says("ledger define EUR --number 978 --scale 2");
-    desk.says("ledger define Points --number 7 --scale 0");
+    let workdir = Desk::new("mistakes");
+    let port = workdir.up("--single --port 0")[0];
+    workdir.says("ledger define EUR --number 978 --scale 2");
+    workdir.says("ledger define Points --number 7 --scale 0");
 
-    desk.says("access token create shop --role poster --ledgers EUR,840 --names shop");
-    desk.says("access cert user till --role poster --ledgers Points,EUR --names till");
-    let access = || std::fs::read_to_string(desk.0.path("data/tls/access.last")).unwrap();
-    desk.says("access cert user metrics --role reader --ledgers none --names metrics");
-    desk.says("ledger define GBP --scale 2");
-    let exported = desk.says("access export");
-    desk.0.file("renamed.toml", &exported.replace("Points", "GBP"));
-    desk.refuses("access apply renamed.toml", 2, "has the wrong number");
-    desk.0.file("edited.toml", &exported.replace(r#"["Points", "EUR"]"#, r#"["GBP", "EUR"]"#));
-    desk.says("access apply edited.toml");
-    assert!(desk.says("access whoami --identity data/tls/till.pem").contains("GBP,EUR"));
+    workdir.says("access token create shop --role poster --ledgers EUR,840 --names shop");
+    workdir.says("access cert user till --role poster --ledgers Points,EUR --names till");
+    let access = || std::fs::read_to_string(workdir.0.path("data/tls/access.last")).unwrap();
+    workdir.says("access cert user metrics --role reader --ledgers none --names metrics");
+    workdir.says("ledger define GBP --scale 2");
+    let exported = workdir.says("access export");
+    workdir.0.file("renamed.toml", &exported.replace("Points", "GBP"));
+    workdir.refuses("access apply renamed.toml", 2, "has the wrong number");
+    workdir.0.file("edited.toml", &exported.replace(r#"["Points", "EUR"]"#, r#"["GBP", "EUR"]"#));
+    workdir.says("access apply edited.toml");
+    assert!(workdir.says("access whoami --identity data/tls/till.pem").contains("GBP,EUR"));
     let before = access();
     assert!(before.contains(r#"ledgers = ["EUR", 840]"#) && before.contains("ledgers = []"), "{before}");
 
     for command in ["access token create", "access cert user"] {
-        desk.refuses(&format!("{command} other --role reader --ledgers 978"), 2, "`--names all` allows every name");
+        workdir.refuses(&format!("{command} other --role reader --ledgers 978"), 2, "`--names all` allows every name");
     }
     let suggestion = "no ledger is named eur; did you mean EUR?";
-    desk.refuses("access token create other --role poster --ledgers eur --names all", 2, suggestion);
-    desk.refuses("pay a b 1.00 --ledger eur --name n", 2, suggestion);
-    desk.refuses("balance a --ledger POINTS", 2, "did you mean Points?");
-    desk.refuses("balance a --ledger USD", 2, "no ledger is named USD; define it first");
-    assert!(desk.get(port, "/v1/ledgers/eur").contains(suggestion));
-    desk.says("backup copy");
-    let verified = desk.says("backup verify copy");
+    workdir.refuses("access token create other --role poster --ledgers eur --names all", 2, suggestion);
+    workdir.refuses("pay a b 1.00 --ledger eur --name n", 2, suggestion);
+    workdir.refuses("balance a --ledger POINTS", 2, "did you mean Points?");
+    workdir.refuses("balance a --ledger USD", 2, "no ledger is named USD; define it first");
+    assert!(workdir.get(port, "/v1/ledgers/eur").contains(suggestion));
+    workdir.says("backup copy");
+    let verified = workdir.says("backup verify copy");
     assert!(verified.lines().any(|line| line.starts_with("GBP") && line.ends_with("0.00")), "{verified}");
-    desk.refuses("ledger trial-balance --backup copy --ledger eur", 2, "did you mean EUR?");
-    desk.refuses("changes --backup copy --ledger eur", 1, "did you mean EUR?");
-    assert!(text(&desk.0.run(&Desk::words("ledger trial-balance")).stderr).contains("ledger 1 only"));
+    workdir.refuses("ledger trial-balance --backup copy --ledger eur", 2, "did you mean EUR?");
+    workdir.refuses("changes --backup copy --ledger eur", 1, "did you mean EUR?");
+    assert!(text(&workdir.0.run(&Desk::words("ledger trial-balance")).stderr).contains("ledger 1 only"));
 
     // With an identity, and without one.
-    for desk in [&desk, &Desk::new("elsewhere")] {
-        desk.refuses(&format!("status --endpoints 127.0.0.1:{port}"), 2, "this port serves HTTP");
-        desk.refuses(&format!("status --endpoints http://127.0.0.1:{port}"), 2, "this is a URL");
+    for workdir in [&workdir, &Desk::new("elsewhere")] {
+        workdir.refuses(&format!("status --endpoints 127.0.0.1:{port}"), 2, "this port serves HTTP");
+        workdir.refuses(&format!("status --endpoints http://127.0.0.1:{port}"), 2, "this is a URL");
     }
-    let response = desk.get(port + 1, "/v1/whoami");
+    let response = workdir.get(port + 1, "/v1/whoami");
     let (head, body) = response.split_once("\r\n\r\n").unwrap();
     let problem: Value = serde_json::from_str(body).unwrap();
     assert!(
@@ -263,7 +263,7 @@ fn the_usual_mistakes_say_what_to_do() {
     );
     assert!(problem["code"] == "wrong_cluster" && problem["title"] == "Wrong port", "{problem}");
 
-    desk.says("down");
+    workdir.says("down");
     let words = [
         "access",
         "token",
@@ -278,15 +278,15 @@ fn the_usual_mistakes_say_what_to_do() {
         "--timeout",
         "100ms",
     ];
-    desk.0.refused(&words, 3, &["cannot look up the ledger EUR", "needs the running cluster"]);
+    workdir.0.refused(&words, 3, &["cannot look up the ledger EUR", "needs the running cluster"]);
     assert_eq!(access(), before);
     let words = words.map(|word| if word == "EUR" { "978" } else { word });
-    desk.0.refused(&words, 3, &["cannot reach the cluster's access list"]);
+    workdir.0.refused(&words, 3, &["cannot reach the cluster's access list"]);
 }
 
 #[test]
 fn the_page_on_testing_an_application_has_the_rust_code_that_runs_here() {
-    let page = include_str!("../../docs/guides/test-an-application.md");
+    let page = include_str!("../../docs/guides/http.md");
     let code = include_str!("application.rs");
     let code = code.split_once("\n\n").unwrap().1.replace("crate::support::BINARY", "\"drachma\"");
     assert!(page.contains(&format!("```rust\n{code}```")), "the page and application.rs differ");

@@ -53,11 +53,11 @@ pub(crate) fn raise_file_limit() {
 /// g1 on n1 to n3, g2 on n4 to n6. Each node runs on one thread, so that delays are visible.
 fn start(name: &str) -> (Rig, NodeId, u32) {
     raise_file_limit();
-    let mut rig = Rig::start(name, &configuration(6, &[&[1, 2, 3], &[4, 5, 6]]));
-    rig.assert_serves(1);
-    let leader = rig.leader(1);
-    let pid = rig.pid(leader);
-    (rig, leader, pid)
+    let mut cluster = Rig::start(name, &configuration(6, &[&[1, 2, 3], &[4, 5, 6]]));
+    cluster.assert_serves(1);
+    let leader = cluster.leader(1);
+    let pid = cluster.pid(leader);
+    (cluster, leader, pid)
 }
 
 /// The observations during a flood.
@@ -69,11 +69,11 @@ struct Meanwhile {
 }
 
 /// Runs `flood` on another thread. Meanwhile transfers are made one after the other, and memory is monitored.
-fn while_serving(rig: &Rig, pid: u32, flood: impl FnOnce() + Send) -> Meanwhile {
+fn while_serving(cluster: &Rig, pid: u32, flood: impl FnOnce() + Send) -> Meanwhile {
     let over = AtomicBool::new(false);
     let peak = AtomicU64::new(0);
     let mut seen = Meanwhile::default();
-    let options = rig.cluster.client_options(Some(PATIENCE));
+    let options = cluster.cluster.client_options(Some(PATIENCE));
     std::thread::scope(|scope| {
         scope.spawn(|| {
             flood();
@@ -85,7 +85,7 @@ fn while_serving(rig: &Rig, pid: u32, flood: impl FnOnce() + Send) -> Meanwhile 
                 std::thread::sleep(Duration::from_millis(2));
             }
         });
-        rig.block_on(async {
+        cluster.block_on(async {
             let client = Client::connect(options).await.expect("a new client is accepted");
             while !over.load(Ordering::Acquire) {
                 // There and back, within g1 and across groups.
@@ -138,12 +138,12 @@ fn requests(count: u64, group: u16, call: &Call) -> Vec<u8> {
 #[test]
 fn connections_that_never_read_cost_little_and_the_cluster_serves() {
     let count = if full() { 10_000 } else { 1_000 };
-    let (mut rig, leader, pid) = start("connections");
+    let (mut cluster, leader, pid) = start("connections");
     let before = resident(pid);
-    let address = rig.address(leader);
+    let address = cluster.address(leader);
     let mut lines = Vec::new();
     let asked = requests(4, 0, &Call::Operator(OperatorCall::NodeStatus(NoArguments {})));
-    let seen = while_serving(&rig, pid, || {
+    let seen = while_serving(&cluster, pid, || {
         for _ in 0..count {
             let mut line = Line::open(&address);
             line.hello();
@@ -154,21 +154,21 @@ fn connections_that_never_read_cost_little_and_the_cluster_serves() {
         std::thread::sleep(Duration::from_millis(500));
     });
     assert_bound(&format!("{count} connections"), before, &seen, 16 * MIB + count * PER_CONNECTION);
-    assert!(rig.count(leader, "clients_open") >= count, "all of them are still connected");
+    assert!(cluster.count(leader, "clients_open") >= count, "all of them are still connected");
     drop(lines);
-    rig.assert_unharmed();
+    cluster.assert_unharmed();
 }
 
 #[test]
 fn garbage_takes_no_memory_and_the_cluster_serves() {
     let total = if full() { 1024 * MIB } else { 64 * MIB };
-    let (mut rig, leader, pid) = start("garbage");
+    let (mut cluster, leader, pid) = start("garbage");
     let before = resident(pid);
-    let address = rig.address(leader);
+    let address = cluster.address(leader);
     let seed = u64::from(std::process::id());
     println!("seed {seed}");
     let mut connections = 0u64;
-    let seen = while_serving(&rig, pid, || {
+    let seen = while_serving(&cluster, pid, || {
         let mut rng = Rng::new(seed);
         let mut garbage: Vec<u8> = (0..MIB / 8).flat_map(|_| rng.next_u64().to_le_bytes()).collect();
         let mut sent = 0;
@@ -193,23 +193,23 @@ fn garbage_takes_no_memory_and_the_cluster_serves() {
     });
     println!("{connections} connections");
     assert_bound(&format!("{} MiB of garbage", total / MIB), before, &seen, GARBAGE);
-    rig.assert_unharmed();
+    cluster.assert_unharmed();
 }
 
 #[test]
 fn pages_that_nobody_reads_are_bounded_and_the_cluster_serves() {
     let count = if full() { 400 } else { 40 };
-    let (mut rig, leader, pid) = start("pages");
+    let (mut cluster, leader, pid) = start("pages");
     let new: Vec<NewAccount> = (0..8_000)
         .map(|n| NewAccount { id: AccountId(100_000 + n), ledger: 1, code: 1, ..NewAccount::default() })
         .collect();
-    let created = rig.block_on(rig.client.create_accounts(&new, Some(PATIENCE)));
+    let created = cluster.block_on(cluster.client.create_accounts(&new, Some(PATIENCE)));
     assert!(created.iter().all(|result| *result == Ok(CreateResult::Created)));
     let moved: Vec<_> = (0..2_000).map(|n| transfer(1 << 90 | n, 20 + n % 2, 21 - n % 2, 1)).collect();
-    let answers = rig.block_on(rig.client.transfers(&moved, Some(PATIENCE)));
+    let answers = cluster.block_on(cluster.client.transfers(&moved, Some(PATIENCE)));
     assert!(answers.iter().all(|answer| answer.status == Status::Committed));
     let before = resident(pid);
-    let address = rig.address(leader);
+    let address = cluster.address(leader);
     // Requests of some thirty bytes whose responses have thousands of rows, thousands of times in one write.
     let page = AccountsCall { from: 0, limit: u32::MAX, changed: false, reserved: true };
     let of = ListOf::Code(moved[0].code);
@@ -219,10 +219,10 @@ fn pages_that_nobody_reads_are_bounded_and_the_cluster_serves() {
     let lists = QueryCall { operations: vec![Operation::List(list); 7], confirmed, deadline, epoch: Epoch(1) };
     for (what, call) in [("pages", Call::Operator(OperatorCall::Accounts(page))), ("lists", Call::Query(lists))] {
         let asked = requests(5_000, 1, &call);
-        let seen = while_serving(&rig, pid, || ask_and_never_read(&address, &asked, count));
+        let seen = while_serving(&cluster, pid, || ask_and_never_read(&address, &asked, count));
         assert_bound(&format!("{count} x 5000 {what}"), before, &seen, UNREAD);
     }
-    rig.assert_unharmed();
+    cluster.assert_unharmed();
 }
 
 fn ask_and_never_read(address: &str, asked: &[u8], count: usize) {
@@ -265,14 +265,14 @@ fn silent_connections_keep_out_neither_a_restarted_node_nor_a_client() {
     raise_file_limit();
     let scratch = Scratch::new("few-files");
     let script = with_few_files(&scratch, 512);
-    let mut rig = Rig::start_as(&script, "silent", &configuration(3, &[&[1, 2, 3]]).replace("\"g2\"", "\"g1\""));
-    assert_eq!(rig.block_on(pay(&rig.client, 1)), Status::Committed);
-    let leader = rig.leader(1);
-    let followers: Vec<NodeId> = rig.nodes().into_iter().filter(|node| *node != leader).collect();
+    let mut cluster = Rig::start_as(&script, "silent", &configuration(3, &[&[1, 2, 3]]).replace("\"g2\"", "\"g1\""));
+    assert_eq!(cluster.block_on(pay(&cluster.client, 1)), Status::Committed);
+    let leader = cluster.leader(1);
+    let followers: Vec<NodeId> = cluster.nodes().into_iter().filter(|node| *node != leader).collect();
 
-    let address = rig.address(leader);
-    let cluster = Some(rig.cluster.settings().cluster_id());
-    let peer = Hello { cluster, caller: Caller::Peer, directory: Some(DirectoryId(1)), ..client_hello() };
+    let address = cluster.address(leader);
+    let cluster_id = Some(cluster.cluster.settings().cluster_id());
+    let peer = Hello { cluster: cluster_id, caller: Caller::Peer, directory: Some(DirectoryId(1)), ..client_hello() };
     let mut silent: Vec<Line> = (0..600).map(|_| Line::open(&address)).collect();
     for node in followers.iter().cycle().take(600) {
         let mut line = Line::open(&address);
@@ -280,7 +280,7 @@ fn silent_connections_keep_out_neither_a_restarted_node_nor_a_client() {
         silent.push(line);
     }
     // The client that was there before has been idle for longer, so it is disconnected before the first of these.
-    let first = rig.caller(leader);
+    let first = cluster.caller(leader);
     first.stream().set_nonblocking(true).expect("a socket");
     while first.stream().peek(&mut [0]).is_err() {
         let mut line = Line::open(&address);
@@ -291,16 +291,16 @@ fn silent_connections_keep_out_neither_a_restarted_node_nor_a_client() {
     }
 
     // The leader needs one of them to continue.
-    rig.cluster.kill_all(&followers).expect("killed");
+    cluster.cluster.kill_all(&followers).expect("killed");
     for node in followers.iter() {
-        rig.cluster.start(*node).expect("started");
+        cluster.cluster.start(*node).expect("started");
     }
-    let options = Options { endpoints: vec![address], ..rig.cluster.client_options(Some(PATIENCE)) };
-    rig.block_on(async {
+    let options = Options { endpoints: vec![address], ..cluster.cluster.client_options(Some(PATIENCE)) };
+    cluster.block_on(async {
         let new = Client::connect(options).await.expect("a new client is accepted");
         assert_eq!(pay(&new, 2).await, Status::Committed);
-        assert_eq!(pay(&rig.client, 3).await, Status::Committed, "the disconnected client continues");
+        assert_eq!(pay(&cluster.client, 3).await, Status::Committed, "the disconnected client continues");
     });
-    assert!(rig.count(leader, "clients_gave_way") > 0);
+    assert!(cluster.count(leader, "clients_gave_way") > 0);
     drop(silent);
 }

@@ -31,8 +31,8 @@ fn start(test: &str, nodes: u16, groups: &[&str]) -> Rig {
 impl Rig {
     /// Some columns of the rows that a command prints, as `a b, c d`.
     pub(super) fn columns(&self, line: &str, columns: &[&str]) -> String {
-        let said = self.says(0, &format!("{line} --output json"));
-        let rows = said.lines().filter(|line| line.starts_with('{')).map(|line| {
+        let output = self.says(0, &format!("{line} --output json"));
+        let rows = output.lines().filter(|line| line.starts_with('{')).map(|line| {
             let row: Value = serde_json::from_str(line).unwrap();
             let words = columns.iter().map(|column| row[column].to_string().replace('"', ""));
             words.collect::<Vec<_>>().join(" ")
@@ -52,11 +52,11 @@ impl Rig {
     fn await_words(&self, line: &str, part: &str) {
         let end = Instant::now() + PATIENCE;
         loop {
-            let said = self.says(0, line);
-            if said.contains(part) {
+            let output = self.says(0, line);
+            if output.contains(part) {
                 return;
             }
-            assert!(Instant::now() < end, "{line}: no `{part}` in:\n{said}");
+            assert!(Instant::now() < end, "{line}: no `{part}` in:\n{output}");
         }
     }
 
@@ -79,92 +79,102 @@ impl Rig {
 
 #[test]
 fn a_live_leader_and_a_dead_node_are_replaced_under_load() {
-    let mut rig = start("a_live_leader_and_a_dead_node_are_replaced_under_load", 5, &["n1 n2 n3", "n1 n2 n3"]);
-    let load = patient(&mut rig);
+    let mut cluster = start("a_live_leader_and_a_dead_node_are_replaced_under_load", 5, &["n1 n2 n3", "n1 n2 n3"]);
+    let load = patient(&mut cluster);
     load.wait_committed(300);
-    rig.await_leadership(NodeId(1));
-    rig.expect(0, "group member replace n1 n4 --dry-run", "nothing has changed");
-    assert!(!rig.roles().contains("n4"));
-    assert_eq!(rig.columns("group member replace n1 n4", &["group", "result"]), "g0 changed, g1 changed, g2 changed");
-    rig.expect(0, "group member replace n1 n4", "Nothing to do");
-    rig.says(0, "node remove n1");
+    cluster.await_leadership(NodeId(1));
+    cluster.expect(0, "group member replace n1 n4 --dry-run", "nothing has changed");
+    assert!(!cluster.roles().contains("n4"));
+    assert_eq!(
+        cluster.columns("group member replace n1 n4", &["group", "result"]),
+        "g0 changed, g1 changed, g2 changed"
+    );
+    cluster.expect(0, "group member replace n1 n4", "Nothing to do");
+    cluster.says(0, "node remove n1");
 
     load.wait_committed(100);
-    rig.cluster.kill(NodeId(2)).unwrap();
-    rig.await_words("status", "`drachma group member replace n2 n5`");
-    assert_eq!(rig.columns("node drain n2", &["group", "add", "remove"]), "g0 [n5] [n2], g1 [n5] [n2], g2 [n5] [n2]");
-    assert_eq!(rig.columns("group list", &["group", "shards"]), "g1 3, g2 3");
-    assert_eq!(rig.columns("node list", &["node", "state"]), "n1 removed, n2 down, n3 up, n4 up, n5 up");
+    cluster.cluster.kill(NodeId(2)).unwrap();
+    cluster.await_words("status", "`drachma group member replace n2 n5`");
+    assert_eq!(
+        cluster.columns("node drain n2", &["group", "add", "remove"]),
+        "g0 [n5] [n2], g1 [n5] [n2], g2 [n5] [n2]"
+    );
+    assert_eq!(cluster.columns("group list", &["group", "shards"]), "g1 3, g2 3");
+    assert_eq!(cluster.columns("node list", &["node", "state"]), "n1 removed, n2 down, n3 up, n4 up, n5 up");
 
     // Only the new members are left to form a majority.
-    rig.cluster.kill(NodeId(3)).unwrap();
+    cluster.cluster.kill(NodeId(3)).unwrap();
     load.wait_committed(100);
-    rig.cluster.start(NodeId(3)).unwrap();
-    rig.finish(load, 6);
+    cluster.cluster.start(NodeId(3)).unwrap();
+    cluster.finish(load, 6);
 }
 
 /// A removed disk that is plugged in again neither votes nor serves, and its node deletes the replica.
 #[test]
 fn a_replaced_node_that_comes_back_has_no_say() {
-    let mut rig = start("a_replaced_node_that_comes_back_has_no_say", 4, &["n1 n2 n3"]);
-    let load = patient(&mut rig);
+    let mut cluster = start("a_replaced_node_that_comes_back_has_no_say", 4, &["n1 n2 n3"]);
+    let load = patient(&mut cluster);
     load.wait_committed(100);
-    rig.cluster.kill(NodeId(3)).unwrap();
-    rig.says(0, "group member replace n3 n4");
-    rig.cluster.start(NodeId(3)).unwrap();
-    rig.await_words("status --actors --output json", r#"{"node":"n3","role":"gateway""#);
+    cluster.cluster.kill(NodeId(3)).unwrap();
+    cluster.says(0, "group member replace n3 n4");
+    cluster.cluster.start(NodeId(3)).unwrap();
+    cluster.await_words("status --actors --output json", r#"{"node":"n3","role":"gateway""#);
     let end = Instant::now() + PATIENCE;
-    while rig.columns("status --actors", &["node", "group"]).contains("n3 g1") {
+    while cluster.columns("status --actors", &["node", "group"]).contains("n3 g1") {
         assert!(Instant::now() < end, "n3 keeps its replica");
     }
-    assert_eq!(rig.roles(), "n1 voter, n2 voter, n4 voter");
-    // Under its old name, it is a new replica (hazard G35).
-    rig.says(0, "group member replace n1 n3");
-    rig.finish(load, 3);
+    assert_eq!(cluster.roles(), "n1 voter, n2 voter, n4 voter");
+    // Under its old name, it is a new replica.
+    cluster.says(0, "group member replace n1 n3");
+    cluster.finish(load, 3);
 }
 
 #[test]
 fn a_copied_disk_that_runs_beside_the_original_is_refused() {
-    let mut rig = start("a_copied_disk_that_runs_beside_the_original_is_refused", 3, &["n1 n2 n3"]);
-    let load = patient(&mut rig);
+    let mut cluster = start("a_copied_disk_that_runs_beside_the_original_is_refused", 3, &["n1 n2 n3"]);
+    let load = patient(&mut cluster);
     load.wait_committed(100);
     let n3 = NodeId(3);
-    let data = rig.cluster.data().to_owned();
+    let data = cluster.cluster.data().to_owned();
     let elsewhere = data.join("elsewhere");
-    rig.cluster.kill(n3).unwrap();
+    cluster.cluster.kill(n3).unwrap();
     std::fs::create_dir(&elsewhere).unwrap();
     let copied = Command::new("cp").arg("-a").args([&data.join("n3"), &elsewhere]).status();
     assert!(copied.unwrap().success());
-    rig.start_node(n3);
+    cluster.start_node(n3);
 
     let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let data_dir = elsewhere.display();
     let parent = std::process::id();
-    let mut copy = rig.spawn(&format!("node --id n3 --data {data_dir} --address {address} --die-with-parent {parent}"));
+    let mut copy =
+        cluster.spawn(&format!("node --id n3 --data {data_dir} --address {address} --die-with-parent {parent}"));
     for log in ["n1.log", "n2.log"] {
         let has_refused = || std::fs::read_to_string(data.join(log)).unwrap().contains("two processes run as n3");
-        rig.until("both are refused", has_refused);
+        cluster.until("both are refused", has_refused);
     }
     load.wait_committed(100);
 
     copy.kill().unwrap();
     copy.wait().unwrap();
-    rig.cluster.kill(n3).unwrap();
-    rig.cluster.start(n3).unwrap();
-    rig.runtime.block_on(rig.cluster.wait_ready(n3, PATIENCE)).unwrap();
-    // A leader that heard the copy before it was refused has dismissed n3 as an old disk. Otherwise this changes nothing.
-    rig.until("n3 votes", || rig.cli(&["group", "member", "replace-disk", "n3", "--timeout", "30s"]).status.success());
-    rig.cluster.kill(NodeId(1)).unwrap();
+    cluster.cluster.kill(n3).unwrap();
+    cluster.cluster.start(n3).unwrap();
+    cluster.runtime.block_on(cluster.cluster.wait_ready(n3, PATIENCE)).unwrap();
+    // A leader that heard the copy before it was refused has dismissed n3 as an old disk. Otherwise this changes
+    // nothing.
+    cluster.until("n3 votes", || {
+        cluster.cli(&["group", "member", "replace-disk", "n3", "--timeout", "30s"]).status.success()
+    });
+    cluster.cluster.kill(NodeId(1)).unwrap();
     load.wait_committed(100);
-    rig.cluster.start(NodeId(1)).unwrap();
-    rig.finish(load, 3);
+    cluster.cluster.start(NodeId(1)).unwrap();
+    cluster.finish(load, 3);
 }
 
 /// Each kill comes right after the node has logged a step, so it hits the next one at some point.
 #[test]
 fn a_node_is_killed_while_it_creates_and_deletes_replicas() {
-    let mut rig = start("a_node_is_killed_while_it_creates_and_deletes_replicas", 4, &["n1 n2 n3"]);
-    let load = patient(&mut rig);
+    let mut cluster = start("a_node_is_killed_while_it_creates_and_deletes_replicas", 4, &["n1 n2 n3"]);
+    let load = patient(&mut cluster);
     load.wait_committed(100);
     for (step, order) in
         [("cluster map", "n3 n4"), ("cluster map", "n4 n3"), ("created", "n3 n4"), ("deleted", "n4 n3")]
@@ -172,107 +182,108 @@ fn a_node_is_killed_while_it_creates_and_deletes_replicas() {
         // A node that is added again before it has heard of its removal keeps its replica.
         if step == "created" {
             let has_replica = || {
-                text(&rig.cli(&["status", "--actors", "--output", "json"]).stdout).contains(r#""node":"n4","group""#)
+                text(&cluster.cli(&["status", "--actors", "--output", "json"]).stdout)
+                    .contains(r#""node":"n4","group""#)
             };
-            rig.until("n4 has no replica", || !has_replica());
+            cluster.until("n4 has no replica", || !has_replica());
         }
-        let path = rig.cluster.data().join("n4.log");
+        let path = cluster.cluster.data().join("n4.log");
         let count = || std::fs::read_to_string(&path).unwrap().matches(step).count();
         let before = count();
-        rig.says(0, &format!("group member replace {order} --detach"));
-        rig.until(step, || count() > before);
-        rig.cluster.kill(NodeId(4)).unwrap();
-        rig.start_all();
-        rig.says(0, &format!("group member replace {order}"));
+        cluster.says(0, &format!("group member replace {order} --detach"));
+        cluster.until(step, || count() > before);
+        cluster.cluster.kill(NodeId(4)).unwrap();
+        cluster.start_all();
+        cluster.says(0, &format!("group member replace {order}"));
     }
-    assert_eq!(rig.roles(), "n1 voter, n2 voter, n3 voter");
-    rig.finish(load, 3);
+    assert_eq!(cluster.roles(), "n1 voter, n2 voter, n3 voter");
+    cluster.finish(load, 3);
 }
 
 #[test]
 fn a_group_is_relocated_under_load_and_survives_a_restart() {
-    let mut rig = start("a_group_is_relocated_under_load_and_survives_a_restart", 6, &["n1 n2 n3"]);
-    let load = patient(&mut rig);
+    let mut cluster = start("a_group_is_relocated_under_load_and_survives_a_restart", 6, &["n1 n2 n3"]);
+    let load = patient(&mut cluster);
     load.wait_committed(300);
-    rig.says(0, "group relocate g1 n4 n5 n6 --detach");
-    rig.says(0, "group relocate g1 n4 n5 n6");
-    assert_eq!(rig.roles(), "n4 voter, n5 voter, n6 voter");
+    cluster.says(0, "group relocate g1 n4 n5 n6 --detach");
+    cluster.says(0, "group relocate g1 n4 n5 n6");
+    assert_eq!(cluster.roles(), "n4 voter, n5 voter, n6 voter");
     load.wait_committed(100);
-    let all = rig.nodes();
-    rig.cluster.kill_all(&all).unwrap();
+    let all = cluster.nodes();
+    cluster.cluster.kill_all(&all).unwrap();
     for node in all[3..].iter() {
-        rig.cluster.start(*node).unwrap();
+        cluster.cluster.start(*node).unwrap();
     }
-    rig.finish(load, 3);
+    cluster.finish(load, 3);
 }
 
 #[test]
 fn a_read_only_member_serves_reads_and_can_become_a_voter() {
-    let mut rig = start("a_read_only_member_serves_reads_and_can_become_a_voter", 2, &["n1"]);
-    rig.says(0, "transfer 1 2 7");
-    let report = || rig.says(0, "ledger report --ledger 1 --by code");
+    let mut cluster = start("a_read_only_member_serves_reads_and_can_become_a_voter", 2, &["n1"]);
+    cluster.says(0, "transfer 1 2 7");
+    let report = || cluster.says(0, "ledger report --ledger 1 --by code");
     let from_voter = report();
-    rig.says(0, "group member add g1 n2 --read-only");
+    cluster.says(0, "group member add g1 n2 --read-only");
     assert_eq!(report(), from_voter, "the read-only member now computes the same report");
-    assert_eq!(rig.columns("status", &["node", "state"]), "n1 leader, n2 read-only");
-    rig.expect(2, "leader move g1 n2", "never leads");
-    assert_eq!(rig.columns("cluster audit", &["verdict", "replicas"]), "clean 2");
+    assert_eq!(cluster.columns("status", &["node", "state"]), "n1 leader, n2 read-only");
+    cluster.expect(2, "leader move g1 n2", "never leads");
+    assert_eq!(cluster.columns("cluster audit", &["verdict", "replicas"]), "clean 2");
 
-    rig.cluster.kill(NodeId(1)).unwrap();
-    rig.expect(0, "balance 2 --level any", "1007");
-    rig.expect(3, "group member list", "g1 has no leader");
-    rig.cluster.start(NodeId(1)).unwrap();
-    rig.await_leader(G1, None);
+    cluster.cluster.kill(NodeId(1)).unwrap();
+    cluster.expect(0, "balance 2 --level any", "1007");
+    cluster.expect(3, "group member list", "g1 has no leader");
+    cluster.cluster.start(NodeId(1)).unwrap();
+    cluster.await_leader(G1, None);
 
-    rig.says(0, "group relocate g1 n2");
-    assert_eq!(rig.roles(), "n2 voter");
-    rig.expect(0, "balance 2", "1007");
+    cluster.says(0, "group relocate g1 n2");
+    assert_eq!(cluster.roles(), "n2 voter");
+    cluster.expect(0, "balance 2", "1007");
 }
 
 #[test]
 fn two_replicas_and_a_witness_fail_over_in_both_directions() {
-    let mut rig = start("two_replicas_and_a_witness_fail_over_in_both_directions", 3, &["n1"]);
-    let load = patient(&mut rig);
+    let mut cluster = start("two_replicas_and_a_witness_fail_over_in_both_directions", 3, &["n1"]);
+    let load = patient(&mut cluster);
     load.wait_committed(100);
-    rig.says(0, "group relocate g1 n1 n2 --witness n3");
-    assert_eq!(rig.roles(), "n1 voter, n2 voter, n3 witness");
-    rig.expect(2, "leader move g1 n3", "never leads");
-    rig.expect(2, "db n3", "no replica with a group's state");
+    cluster.says(0, "group relocate g1 n1 n2 --witness n3");
+    assert_eq!(cluster.roles(), "n1 voter, n2 voter, n3 witness");
+    cluster.expect(2, "leader move g1 n3", "never leads");
+    cluster.expect(2, "db n3", "no replica with a group's state");
     for node in [NodeId(1), NodeId(2)] {
-        rig.await_leadership(node);
-        rig.cluster.kill(node).unwrap();
+        cluster.await_leadership(node);
+        cluster.cluster.kill(node).unwrap();
         load.wait_committed(200);
-        rig.expect(0, "status", &format!("entries for {node}"));
-        rig.cluster.start(node).unwrap();
-        rig.await_leadership(node);
+        cluster.expect(0, "status", &format!("entries for {node}"));
+        cluster.cluster.start(node).unwrap();
+        cluster.await_leadership(node);
     }
-    rig.finish(load, 2);
+    cluster.finish(load, 2);
 }
 
 #[test]
 fn groups_are_added_and_removed_under_load() {
-    let mut rig = start("groups_are_added_and_removed_under_load", 5, &["n1 n2 n3", "n1"]);
-    let load = patient(&mut rig);
+    let mut cluster = start("groups_are_added_and_removed_under_load", 5, &["n1 n2 n3", "n1"]);
+    let load = patient(&mut cluster);
     load.wait_committed(1000);
-    let said = rig.says(0, "group add g3 n3 n4 --witness n5 --dry-run");
-    assert!(!said.contains("fewer voters"), "{said}");
-    rig.expect(0, "group add g3 n4 --dry-run", "warning: g3 has fewer voters");
+    let output = cluster.says(0, "group add g3 n3 n4 --witness n5 --dry-run");
+    assert!(!output.contains("fewer voters"), "{output}");
+    cluster.expect(0, "group add g3 n4 --dry-run", "warning: g3 has fewer voters");
     for part in ["2 of 6 shards would move", "from the last", "Expected capacity: ", "over HTTP", "locality_bits"] {
-        assert!(said.contains(part), "no `{part}` in:\n{said}");
+        assert!(output.contains(part), "no `{part}` in:\n{output}");
     }
-    // As if it had been interrupted after the founding.
-    rig.expect(0, "group add g3 n3 n4 --witness n5 --empty", "g3 was created");
-    rig.expect(0, "group add g3 n4 n3 --witness n5", "g3 already exists");
-    assert_eq!(rig.columns("group list", &["group", "shards"]), "g1 2, g2 2, g3 2");
+    // As if it had been interrupted after the bootstrap.
+    cluster.expect(0, "group add g3 n3 n4 --witness n5 --empty", "g3 was created");
+    cluster.expect(0, "group add g3 n4 n3 --witness n5", "g3 already exists");
+    assert_eq!(cluster.columns("group list", &["group", "shards"]), "g1 2, g2 2, g3 2");
 
     load.wait_committed(100);
-    rig.expect(0, "group remove g1", "`drachma node remove n2`");
-    rig.expect(0, "group remove g1", "Nothing to do");
-    assert_eq!(rig.columns("group list", &["group", "shards"]), "g2 3, g3 3");
-    rig.expect(1, "group add g1 n1", "never used again");
-    rig.expect(2, "shard move s0 g1", "there is no group g1; the groups are g2, g3");
-    rig.finish(load, 3);
-    assert_eq!(rig.says(0, "account list --ledger 1 --output json").matches('{').count(), 9000);
+    cluster.expect(0, "group remove g1", "`drachma node remove n2`");
+    cluster.expect(0, "group remove g1", "Nothing to do");
+    assert_eq!(cluster.columns("group list", &["group", "shards"]), "g2 3, g3 3");
+    cluster.expect(1, "group add g1 n1", "never used again");
+    cluster.expect(2, "shard move s0 g1", "there is no group g1; the groups are g2, g3");
+    cluster.finish(load, 3);
+    assert_eq!(cluster.says(0, "account list --ledger 1 --output json").matches('{').count(), 9000);
     for line in [
         "status",
         "leader",
@@ -284,17 +295,17 @@ fn groups_are_added_and_removed_under_load() {
         "log committed g3",
         "shard list",
     ] {
-        drop(rig.says(0, line));
+        drop(cluster.says(0, line));
     }
 }
 
 #[test]
 fn bad_orders_are_refused_and_change_nothing() {
-    let mut rig = start("bad_orders_are_refused_and_change_nothing", 5, &["n1 n2 n3"]);
-    rig.says(0, "leader move g1 n1");
-    rig.cluster.kill_all(&[NodeId(3), NodeId(5)]).unwrap();
-    let shape = |rig: &Rig| rig.roles() + &rig.columns("node list", &["node", "state", "groups"]);
-    let before = shape(&rig);
+    let mut cluster = start("bad_orders_are_refused_and_change_nothing", 5, &["n1 n2 n3"]);
+    cluster.says(0, "leader move g1 n1");
+    cluster.cluster.kill_all(&[NodeId(3), NodeId(5)]).unwrap();
+    let shape = |cluster: &Rig| cluster.roles() + &cluster.columns("node list", &["node", "state", "groups"]);
+    let before = shape(&cluster);
     for (status, line, part) in [
         (2, "group member add g9 n4", "there is no group g9"),
         (2, "group member add g1 n77", "there is no node n77"),
@@ -317,31 +328,31 @@ fn bad_orders_are_refused_and_change_nothing() {
         (2, "group relocate g2 n4", "there is no group g2"),
         (2, "node --id n1 list", "cannot be used with"),
     ] {
-        rig.expect(status, line, part);
+        cluster.expect(status, line, part);
     }
-    assert_eq!(shape(&rig), before);
+    assert_eq!(shape(&cluster), before);
 }
 
 /// A new voter that is down keeps the change open, so that further orders meet it.
 #[test]
 fn an_open_change_keeps_other_orders_out_until_it_is_cancelled() {
-    let mut rig = start("an_open_change_keeps_other_orders_out_until_it_is_cancelled", 5, &["n1 n2 n3"]);
-    rig.cluster.kill(NodeId(4)).unwrap();
-    let (leader, status) = rig.block_on(rig.client.leader(G1, PATIENCE)).unwrap();
+    let mut cluster = start("an_open_change_keeps_other_orders_out_until_it_is_cancelled", 5, &["n1 n2 n3"]);
+    cluster.cluster.kill(NodeId(4)).unwrap();
+    let (leader, status) = cluster.block_on(cluster.client.leader(G1, PATIENCE)).unwrap();
     let after = status.members.unwrap().last;
     let call = MembersCall { after, add: vec![NodeId(4)], remove: vec![NodeId(3)], ..MembersCall::default() };
-    let order = |rig: &Rig| match rig.ask(leader, G1.0, OperatorCall::ChangeMembers(call.clone())) {
+    let order = |cluster: &Rig| match cluster.ask(leader, G1.0, OperatorCall::ChangeMembers(call.clone())) {
         OperatorAnswer::ChangeMembers(done) => done.result,
         other => panic!("{other:?}"),
     };
-    assert_eq!(order(&rig), MembersResult::Ordered);
-    rig.await_words("status", "adding n4, removing n3");
-    assert_eq!(rig.roles(), "n1 voter, n2 voter, n3 voter, n4 learner");
-    rig.expect(3, "performance", "g1: n4 is a learner");
-    assert_eq!(rig.columns("cluster audit", &["verdict", "replicas"]), "clean 3");
-    rig.expect(1, "group member replace n3 n5", "g1 is already adding n4, removing n3");
-    rig.expect(0, "group member cancel g1", "cancelled");
-    assert_eq!(order(&rig), MembersResult::Outdated);
-    assert_eq!(rig.roles(), "n1 voter, n2 voter, n3 voter");
-    rig.expect(0, "group member cancel g1", "Nothing to do");
+    assert_eq!(order(&cluster), MembersResult::Ordered);
+    cluster.await_words("status", "adding n4, removing n3");
+    assert_eq!(cluster.roles(), "n1 voter, n2 voter, n3 voter, n4 learner");
+    cluster.expect(3, "performance", "g1: n4 is a learner");
+    assert_eq!(cluster.columns("cluster audit", &["verdict", "replicas"]), "clean 3");
+    cluster.expect(1, "group member replace n3 n5", "g1 is already adding n4, removing n3");
+    cluster.expect(0, "group member cancel g1", "cancelled");
+    assert_eq!(order(&cluster), MembersResult::Outdated);
+    assert_eq!(cluster.roles(), "n1 voter, n2 voter, n3 voter");
+    cluster.expect(0, "group member cancel g1", "Nothing to do");
 }

@@ -56,12 +56,12 @@ impl Watched {
         let disk = if has_disk { Some(Disk::under(&local.data().join("n3"))?) } else { None };
         local.start_all().unwrap();
         let runtime = Builder::new_current_thread().enable_all().build().unwrap();
-        let mut watched = Watched { local, disk, scratch, runtime, metrics, _ports: taken };
+        let mut monitored = Watched { local, disk, scratch, runtime, metrics, _ports: taken };
         for node in [N1, N2, N3] {
-            watched.runtime.block_on(watched.local.wait_ready(node, PATIENCE)).unwrap();
+            monitored.runtime.block_on(monitored.local.wait_ready(node, PATIENCE)).unwrap();
         }
-        watched.awaits(0, HEALTH, "healthy");
-        Some(watched)
+        monitored.awaits(0, HEALTH, "healthy");
+        Some(monitored)
     }
 
     /// Repeats a command line until it ends with this status, and prints `part`.
@@ -72,12 +72,12 @@ impl Watched {
         let globals = ["--config", config.to_str().unwrap(), "--data", data.to_str().unwrap()];
         until(|| {
             let output = drachma(&[&globals[..], &line.split(' ').collect::<Vec<_>>()].concat());
-            let said = text(&output.stdout) + &text(&output.stderr);
-            let is_right = output.status.code() == Some(status) && said.contains(part);
+            let printed = text(&output.stdout) + &text(&output.stderr);
+            let is_right = output.status.code() == Some(status) && printed.contains(part);
             if is_right {
                 Ok(())
             } else {
-                Err(format!("{line}: {}, and not {status} with `{part}`:\n{said}", output.status))
+                Err(format!("{line}: {}, and not {status} with `{part}`:\n{printed}", output.status))
             }
         });
     }
@@ -182,53 +182,55 @@ impl Drop for Disk {
 impl Drop for Watched {
     fn drop(&mut self) {
         // A process that waits for a frozen disk cannot be killed.
-        self.disk.iter().for_each(|disk| _ = disk.run("fsfreeze", "--unfreeze"));
+        if let Some(disk) = &self.disk {
+            let _ = disk.run("fsfreeze", "--unfreeze");
+        }
     }
 }
 
 #[test]
 fn lost_redundancy_and_a_lost_majority_are_reported() {
-    let mut watched = Watched::start("health-nodes", false).unwrap();
-    watched.awaits(0, "cluster health --may-stop n2", "yes: no group depends on n2");
-    watched.awaits(1, "cluster health --may-stop n1,n2", "1 of 3 voters, without n1, n2");
-    watched.awaits(2, "cluster health --may-stop n9", "there is no node n9");
-    watched.awaits(1, "transfer 1 2 11", "exceeds_credits");
+    let mut monitored = Watched::start("health-nodes", false).unwrap();
+    monitored.awaits(0, "cluster health --may-stop n2", "yes: no group depends on n2");
+    monitored.awaits(1, "cluster health --may-stop n1,n2", "1 of 3 voters, without n1, n2");
+    monitored.awaits(2, "cluster health --may-stop n9", "there is no node n9");
+    monitored.awaits(1, "transfer 1 2 11", "exceeds_credits");
     let counted = r#"drachma_outcomes_total{outcome="rejected",reason="exceeds_credits"} 1"#;
-    assert!([N1, N2, N3].iter().any(|node| watched.page(*node, "/metrics").1.contains(counted)));
+    assert!([N1, N2, N3].iter().any(|node| monitored.page(*node, "/metrics").1.contains(counted)));
 
-    watched.local.kill(N3).unwrap();
-    watched.awaits(1, HEALTH, "2 of 3 voters, without n3");
-    watched.awaits(1, "cluster health --may-stop n2", "still_needed");
-    watched.awaits(1, "cluster health --may-stop n1,n2", "stop fewer of its nodes");
-    watched.awaits(0, "cluster health --may-stop n3", "yes");
-    watched.awaits(0, "status", "hint: n3 is down");
-    let leader = watched.leader();
-    watched.reports(leader, "member_down", "DrachmaMemberDown");
+    monitored.local.kill(N3).unwrap();
+    monitored.awaits(1, HEALTH, "2 of 3 voters, without n3");
+    monitored.awaits(1, "cluster health --may-stop n2", "still_needed");
+    monitored.awaits(1, "cluster health --may-stop n1,n2", "stop fewer of its nodes");
+    monitored.awaits(0, "cluster health --may-stop n3", "yes");
+    monitored.awaits(0, "status", "hint: n3 is down");
+    let leader = monitored.leader();
+    monitored.reports(leader, "member_down", "DrachmaMemberDown");
 
-    watched.local.kill(N2).unwrap();
-    watched.awaits(3, "status", "g1 does not serve: no quorum");
-    watched.awaits(3, HEALTH, "unavailable");
-    watched.reports(N1, "no_quorum", "DrachmaNoQuorum");
+    monitored.local.kill(N2).unwrap();
+    monitored.awaits(3, "status", "g1 does not serve: no quorum");
+    monitored.awaits(3, HEALTH, "unavailable");
+    monitored.reports(N1, "no_quorum", "DrachmaNoQuorum");
     for line in ["status", "status --actors", HEALTH] {
-        watched.awaits(3, line, "no quorum: 1 of 3 voters, without n2, n3");
+        monitored.awaits(3, line, "no quorum: 1 of 3 voters, without n2, n3");
     }
-    assert_eq!(watched.page(N1, "/ready").0, 503);
+    assert_eq!(monitored.page(N1, "/ready").0, 503);
 
     // A new directory answers the survivor, but cannot vote.
-    let kept = data::set_aside(watched.local.data(), N2).unwrap().unwrap();
-    data::format(watched.local.settings(), watched.local.data(), N2).unwrap();
-    watched.local.start(N2).unwrap();
-    watched.reports(N1, "repeated_elections", "DrachmaRepeatedElections");
-    watched.awaits(3, HEALTH, "elections in a row have failed");
-    watched.awaits(3, "status", "g1 does not serve: no quorum: 1 of 3 voters, without n2, n3");
-    watched.local.kill(N2).unwrap();
-    data::wipe(watched.local.data(), N2).unwrap();
-    std::fs::rename(kept, data::directory(watched.local.data(), N2)).unwrap();
+    let kept = data::set_aside(monitored.local.data(), N2).unwrap().unwrap();
+    data::format(monitored.local.settings(), monitored.local.data(), N2).unwrap();
+    monitored.local.start(N2).unwrap();
+    monitored.reports(N1, "repeated_elections", "DrachmaRepeatedElections");
+    monitored.awaits(3, HEALTH, "elections in a row have failed");
+    monitored.awaits(3, "status", "g1 does not serve: no quorum: 1 of 3 voters, without n2, n3");
+    monitored.local.kill(N2).unwrap();
+    data::wipe(monitored.local.data(), N2).unwrap();
+    std::fs::rename(kept, data::directory(monitored.local.data(), N2)).unwrap();
 
-    watched.local.start_all().unwrap();
-    watched.awaits(0, HEALTH, "healthy");
+    monitored.local.start_all().unwrap();
+    monitored.awaits(0, HEALTH, "healthy");
     until(|| {
-        if watched.page(N1, "/metrics").1.contains("kind=\"no_quorum\"") {
+        if monitored.page(N1, "/metrics").1.contains("kind=\"no_quorum\"") {
             Err("it has not ended".to_owned())
         } else {
             Ok(())
@@ -238,32 +240,32 @@ fn lost_redundancy_and_a_lost_majority_are_reported() {
 
 #[test]
 fn a_link_that_is_broken_one_way_is_reported() {
-    let mut watched = Watched::start("health-link", false).unwrap();
-    watched.cut(N2, &[N3]);
+    let mut monitored = Watched::start("health-link", false).unwrap();
+    monitored.cut(N2, &[N3]);
     // The injected fault drops frames, but does not end a connection as the timeout of TCP would.
-    watched.local.kill(N3).unwrap();
-    watched.local.start(N3).unwrap();
-    watched.reports(N2, "link_down", "DrachmaLinkDown");
-    watched.awaits(1, HEALTH, "cannot reach n3");
-    watched.awaits(1, "cluster health --may-stop n1", "still_needed");
-    assert!(watched.page(N2, "/metrics").1.contains("drachma_link_up{peer=\"n3\"} 0"));
-    watched.cut(N2, &[]);
-    watched.awaits(0, HEALTH, "healthy");
+    monitored.local.kill(N3).unwrap();
+    monitored.local.start(N3).unwrap();
+    monitored.reports(N2, "link_down", "DrachmaLinkDown");
+    monitored.awaits(1, HEALTH, "cannot reach n3");
+    monitored.awaits(1, "cluster health --may-stop n1", "still_needed");
+    assert!(monitored.page(N2, "/metrics").1.contains("drachma_link_up{peer=\"n3\"} 0"));
+    monitored.cut(N2, &[]);
+    monitored.awaits(0, HEALTH, "healthy");
 }
 
 #[test]
 fn a_disk_that_is_small_or_hangs_is_reported_although_the_cluster_is_idle() {
-    let Some(watched) = Watched::start("health-disk", true) else { return };
-    watched.reports(N3, "disk_low", "DrachmaDiskLow");
-    watched.awaits(1, "cluster health", "disk nearly full");
+    let Some(monitored) = Watched::start("health-disk", true) else { return };
+    monitored.reports(N3, "disk_low", "DrachmaDiskLow");
+    monitored.awaits(1, "cluster health", "disk nearly full");
 
-    assert!(watched.disk.as_ref().unwrap().run("fsfreeze", "--freeze"));
-    watched.reports(N3, "disk_stalled", "DrachmaDiskStalled");
-    watched.awaits(0, "status", "the disk has not responded");
-    watched.awaits(1, "cluster health --may-stop n1", "without n1, n3");
-    assert_eq!(watched.page(N3, "/ready").0, 503);
-    watched.awaits(0, "transfer 1 1001 1 --id 1", "committed");
+    assert!(monitored.disk.as_ref().unwrap().run("fsfreeze", "--freeze"));
+    monitored.reports(N3, "disk_stalled", "DrachmaDiskStalled");
+    monitored.awaits(0, "status", "the disk has not responded");
+    monitored.awaits(1, "cluster health --may-stop n1", "without n1, n3");
+    assert_eq!(monitored.page(N3, "/ready").0, 503);
+    monitored.awaits(0, "transfer 1 1001 1 --id 1", "committed");
 
-    assert!(watched.disk.as_ref().unwrap().run("fsfreeze", "--unfreeze"));
-    watched.awaits(0, HEALTH, "healthy");
+    assert!(monitored.disk.as_ref().unwrap().run("fsfreeze", "--unfreeze"));
+    monitored.awaits(0, HEALTH, "healthy");
 }

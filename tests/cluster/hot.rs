@@ -15,19 +15,20 @@ const CLIENTS: u64 = 64;
 
 #[test]
 fn many_clients_pay_out_of_one_account_and_none_waits() {
-    let mut rig = Rig::by_range("many_clients_pay_out_of_one_account_and_none_waits");
+    let mut cluster = Rig::by_range("many_clients_pay_out_of_one_account_and_none_waits");
     let each = setting("DRACHMA_PAYMENTS", 20);
     // Ten from each of as many accounts of all groups as necessary.
-    let funding: Vec<Transfer> =
-        (0..u128::from(CLIENTS * each / 10 + 1)).map(|n| transfer(rig.rng.next_u128(), 101 + n * 5, 1, 10)).collect();
-    let answers = rig.block_on(rig.client.transfers(&funding, None));
+    let funding: Vec<Transfer> = (0..u128::from(CLIENTS * each / 10 + 1))
+        .map(|n| transfer(cluster.rng.next_u128(), 101 + n * 5, 1, 10))
+        .collect();
+    let answers = cluster.block_on(cluster.client.transfers(&funding, None));
     assert!(answers.iter().all(|answer| answer.status == Status::Committed), "{answers:?}");
     let mut sent: Vec<_> = funding.iter().map(|transfer| (*transfer, Status::Committed)).collect();
 
-    let leader = rig.await_leader(GroupId(1), None);
-    let client = rig.client.clone();
+    let leader = cluster.await_leader(GroupId(1), None);
+    let client = cluster.client.clone();
     let done = Arc::new(AtomicBool::new(false));
-    let watching = rig.runtime.spawn({
+    let watching = cluster.runtime.spawn({
         let done = Arc::clone(&done);
         async move {
             let mut most = (0, 0);
@@ -42,8 +43,8 @@ fn many_clients_pay_out_of_one_account_and_none_waits() {
     });
     let mut clients = JoinSet::new();
     for number in 0..CLIENTS {
-        let client = rig.client.clone();
-        let mut rng = rig.rng.fork();
+        let client = cluster.client.clone();
+        let mut rng = cluster.rng.fork();
         // In the two other groups.
         let credit = 3001 + number % 2 * 3000 + number;
         let paying = async move {
@@ -54,14 +55,14 @@ fn many_clients_pay_out_of_one_account_and_none_waits() {
             }
             sent
         };
-        clients.spawn_on(paying, rig.runtime.handle());
+        clients.spawn_on(paying, cluster.runtime.handle());
     }
-    let paid = rig.block_on(clients.join_all()).concat();
+    let paid = cluster.block_on(clients.join_all()).concat();
     done.store(true, Ordering::SeqCst);
-    let (waiting, in_doubt) = rig.block_on(watching).unwrap();
+    let (waiting, in_doubt) = cluster.block_on(watching).unwrap();
     println!("{} payments, at most {in_doubt} in doubt at once, {waiting} waiting", paid.len());
     assert!(paid.iter().all(|(_, status)| *status == Status::Committed), "{paid:?}");
     assert_eq!(waiting, 0, "what the account can pay is never queued");
     sent.extend(paid);
-    rig.verify(&sent);
+    cluster.verify(&sent);
 }

@@ -13,40 +13,41 @@ use crate::support::{PATIENCE, Rig, configuration, text};
 const CHANGED: &str = "changed or went missing";
 
 fn books(name: &str, extra: &str) -> Rig {
-    let rig = Rig::start(name, &(configuration(2, &[&[1], &[2]]) + extra));
+    let cluster = Rig::start(name, &(configuration(2, &[&[1], &[2]]) + extra));
     for (ledger, number) in [("EUR", 978), ("USD", 840)] {
-        rig.says(0, &format!("ledger define {ledger} --scale 2 --number {number}"));
-        rig.says(0, &format!("account create bank --ledger {ledger} --rule none"));
-        rig.says(0, &format!("account create a b c --ledger {ledger}"));
+        cluster.says(0, &format!("ledger define {ledger} --scale 2 --number {number}"));
+        cluster.says(0, &format!("account create bank --ledger {ledger} --rule none"));
+        cluster.says(0, &format!("account create a b c --ledger {ledger}"));
     }
-    rig
+    cluster
 }
 
 /// Imports a file under the run id with which `options` begins, and returns the output.
 #[track_caller]
-fn import(rig: &Rig, status: i32, options: &str, file: &str) -> String {
-    rig.scratch.file("pay", file);
+fn import(cluster: &Rig, status: i32, options: &str, file: &str) -> String {
+    cluster.scratch.file("pay", file);
     let ledger = if file.starts_with('{') || options.contains("--ledger") { "" } else { " --ledger EUR" };
-    rig.says(status, &format!("txn run pay{ledger} --run-id {options}"))
+    cluster.says(status, &format!("txn run pay{ledger} --run-id {options}"))
 }
 
 #[track_caller]
-fn assert_refused(rig: &Rig, options: &str, file: &str, part: &str) {
-    let output = import(rig, 2, options, file);
+fn assert_refused(cluster: &Rig, options: &str, file: &str, part: &str) {
+    let output = import(cluster, 2, options, file);
     assert!(output.contains("nothing was paid") && output.contains(part), "{file}: {output}");
 }
 
 #[track_caller]
-fn assert_balances(rig: &Rig, expected: &str) {
-    let balances = ["a", "b", "c"].map(|account| rig.columns(&format!("balance {account} --ledger EUR"), &["balance"]));
+fn assert_balances(cluster: &Rig, expected: &str) {
+    let balances =
+        ["a", "b", "c"].map(|account| cluster.columns(&format!("balance {account} --ledger EUR"), &["balance"]));
     assert_eq!(balances.join(", "), expected);
 }
 
 #[test]
 fn a_corrected_word_or_another_mapping_is_refused() {
-    let rig = books("import-corrected", "");
+    let cluster = books("import-corrected", "");
     let file = "from,to,amount,Memo\nbank,a,310.00,wages\n";
-    import(&rig, 0, "one --column ignore=Memo", file);
+    import(&cluster, 0, "one --column ignore=Memo", file);
     for options in [
         "metadata.memo=Memo",
         "name=Memo",
@@ -55,66 +56,66 @@ fn a_corrected_word_or_another_mapping_is_refused() {
         "ignore=Memo --column from=to --column to=from",
         "reference=Memo --adopt",
     ] {
-        assert_refused(&rig, &format!("one --column {options}"), file, "line 2: one:");
+        assert_refused(&cluster, &format!("one --column {options}"), file, "line 2: one:");
     }
-    import(&rig, 0, "two", "from,to,amount,reference\nbank,b,310.00,wagse\n");
+    import(&cluster, 0, "two", "from,to,amount,reference\nbank,b,310.00,wagse\n");
     let corrected = "from,to,amount,reference\nbank,c,1.00,new\nbank,b,310.00,wages\n";
-    assert_refused(&rig, "two", corrected, "committed, 310.00 EUR from bank to b, reference \"wagse\"");
+    assert_refused(&cluster, "two", corrected, "committed, 310.00 EUR from bank to b, reference \"wagse\"");
     for advice in
         ["An added row is another payment", "Keep the wrong row", "`drachma txn cancel`", "`drachma txn reverse`"]
     {
-        assert_refused(&rig, "two", corrected, advice);
+        assert_refused(&cluster, "two", corrected, advice);
     }
-    assert_balances(&rig, "310.00, 310.00, 0.00");
+    assert_balances(&cluster, "310.00, 310.00, 0.00");
 }
 
 #[test]
 fn rows_may_be_added_moved_and_saved_differently_but_not_removed() {
-    let rig = books("import-saved", "");
-    import(&rig, 0, "r", "bank,a,5.00\nbank,a,5.00\nbank,b,1.00\n");
+    let cluster = books("import-saved", "");
+    import(&cluster, 0, "r", "bank,a,5.00\nbank,a,5.00\nbank,b,1.00\n");
     let saved = "\u{feff}Amount;Payee;Payer\r\n2.0;c;bank\r\n\"1.0\";\"b\";bank\r\n5.0;a;bank\r\n\r\n5.0;a;bank";
-    import(&rig, 0, "r", saved);
-    assert_balances(&rig, "10.00, 1.00, 2.00");
-    assert_refused(&rig, "r", "bank,a,5.00\nbank,b,1.00\nbank,c,2.00\n", "5.00 EUR from bank to a");
-    assert_refused(&rig, "r", "bank,a,5.00\nbank,a,5.00\nbank,b,1.00\n", "2.00 EUR from bank to c");
+    import(&cluster, 0, "r", saved);
+    assert_balances(&cluster, "10.00, 1.00, 2.00");
+    assert_refused(&cluster, "r", "bank,a,5.00\nbank,b,1.00\nbank,c,2.00\n", "5.00 EUR from bank to a");
+    assert_refused(&cluster, "r", "bank,a,5.00\nbank,a,5.00\nbank,b,1.00\n", "2.00 EUR from bank to c");
     let json = [("a", 5), ("a", 5), ("a", 5), ("b", 1), ("c", 2)].map(|(to, euros)| {
         format!(r#"{{"transfers": [{{"ledger": "EUR", "from": "bank", "to": "{to}", "amount": "{euros}.00"}}]}}"#)
     });
-    import(&rig, 0, "r", &json.join("\n"));
-    assert_balances(&rig, "15.00, 1.00, 2.00");
+    import(&cluster, 0, "r", &json.join("\n"));
+    assert_balances(&cluster, "15.00, 1.00, 2.00");
 }
 
 #[test]
 fn a_copy_of_a_file_is_refused() {
-    let rig = books("import-copy", "");
-    import(&rig, 0, "r", "bank,a,5.00\n");
-    rig.scratch.file("copy", "bank,a,5.00\n");
-    rig.expect(2, "txn run pay copy --ledger EUR --run-id r", "unexpected argument");
-    assert_balances(&rig, "5.00, 0.00, 0.00");
-    rig.scratch.file("scenario", "1,2,1\n3,4,1\n");
+    let cluster = books("import-copy", "");
+    import(&cluster, 0, "r", "bank,a,5.00\n");
+    cluster.scratch.file("copy", "bank,a,5.00\n");
+    cluster.expect(2, "txn run pay copy --ledger EUR --run-id r", "unexpected argument");
+    assert_balances(&cluster, "5.00, 0.00, 0.00");
+    cluster.scratch.file("scenario", "1,2,1\n3,4,1\n");
     for copy in ["1,2,1\n3,4,1\n", "to;from;amount\r\n4;3;1\r\n2;1;1\r\n", "1,2,1\n3,4,2\n"] {
-        rig.scratch.file("copy", copy);
-        rig.expect(2, "run scenario copy --run-id s", "have the same transfer");
+        cluster.scratch.file("copy", copy);
+        cluster.expect(2, "run scenario copy --run-id s", "have the same transfer");
     }
 }
 
 #[test]
 fn edited_names_and_rejected_rows_count_too() {
-    let rig = books("import-names", "");
-    import(&rig, 0, "named", "id,from,to,amount\n007,bank,a,1.00\n");
+    let cluster = books("import-names", "");
+    import(&cluster, 0, "named", "id,from,to,amount\n007,bank,a,1.00\n");
     for file in ["id,from,to,amount\n7,bank,a,1.00\n", "id,from,to,amount\n007,bank,a,2.00\n", "bank,a,1.00\n"] {
-        assert_refused(&rig, "named", file, "line 2: 007, committed");
+        assert_refused(&cluster, "named", file, "line 2: 007, committed");
     }
-    assert!(import(&rig, 1, "poor", "a,b,10.00\n").contains("add another one"));
-    assert_refused(&rig, "poor", "a,b,1.00\n", "rejected, 10.00 EUR from a to b");
-    let output = import(&rig, 1, "poor", "a,b,10.00\na,b,1.00\n");
+    assert!(import(&cluster, 1, "poor", "a,b,10.00\n").contains("add another one"));
+    assert_refused(&cluster, "poor", "a,b,1.00\n", "rejected, 10.00 EUR from a to b");
+    let output = import(&cluster, 1, "poor", "a,b,10.00\na,b,1.00\n");
     assert!(output.contains("may have been replaced") && !output.contains("add another one"), "{output}");
-    assert_balances(&rig, "0.00, 1.00, 0.00");
+    assert_balances(&cluster, "0.00, 1.00, 0.00");
 }
 
 #[test]
 fn a_file_is_checked_before_anything_is_recorded() {
-    let rig = books("import-checked", "");
+    let cluster = books("import-checked", "");
     let first = "id,from,to,amount,ledger,effective_at,reference\nx,bank,a,1.00\n";
     for (row, part) in [
         ("y,bank,a,100", "100 needs a point"),
@@ -124,27 +125,27 @@ fn a_file_is_checked_before_anything_is_recorded() {
         (&format!("y,bank,a,1.00,,,{}", "r".repeat(256)), "a reference has 1 to 255 bytes"),
         ("x,bank,b,1.00", "x also names another payment, at pay:2"),
     ] {
-        let output = import(&rig, 2, "r", &format!("{first}{row}\n"));
+        let output = import(&cluster, 2, "r", &format!("{first}{row}\n"));
         assert!(output.contains("pay:3: ") && output.contains(part), "{output}");
     }
-    assert!(import(&rig, 2, ".r", "bank,b,1.00\n").contains("must not begin with"));
-    rig.expect(2, "txn run pay --ledger EUR", "pay:1: this payment has no name");
+    assert!(import(&cluster, 2, ".r", "bank,b,1.00\n").contains("must not begin with"));
+    cluster.expect(2, "txn run pay --ledger EUR", "pay:1: this payment has no name");
     for options in ["", " --ledger EUR", " --column from=1"] {
-        rig.expect(2, &format!("run pay{options}"), "drachma txn run");
+        cluster.expect(2, &format!("run pay{options}"), "drachma txn run");
     }
     let body = r#"{"id": "x", "writes": [{"key": "k", "add": 1}]}"#;
     for file in ["id,from,to,amount,ledger\nx,bank,a,1.00,EUR\n", &(body.replace('x', "y") + body)] {
-        rig.scratch.file("named", file);
-        rig.expect(2, "txn run named", "an import needs --run-id");
+        cluster.scratch.file("named", file);
+        cluster.expect(2, "txn run named", "an import needs --run-id");
     }
-    rig.scratch.file("cents", "from,to,amount,ledger\n1,2,20,978\n");
-    rig.expect(2, "run cents", "cents:2:1: ledger 978 is EUR, whose amounts are decimal");
-    rig.says(0, "txn cancel r:manifest:1");
-    import(&rig, 0, "r", "bank,b,1.00\n");
-    assert_refused(&rig, "r", "bank,b,2.00\n", CHANGED);
-    rig.says(0, "pay bank c 0.00 --ledger EUR --name taken:manifest:1");
-    assert_refused(&rig, "taken", "bank,b,2.00\n", "not a readable manifest");
-    assert_balances(&rig, "0.00, 1.00, 0.00");
+    cluster.scratch.file("cents", "from,to,amount,ledger\n1,2,20,978\n");
+    cluster.expect(2, "run cents", "cents:2:1: ledger 978 is EUR, whose amounts are decimal");
+    cluster.says(0, "txn cancel r:manifest:1");
+    import(&cluster, 0, "r", "bank,b,1.00\n");
+    assert_refused(&cluster, "r", "bank,b,2.00\n", CHANGED);
+    cluster.says(0, "pay bank c 0.00 --ledger EUR --name taken:manifest:1");
+    assert_refused(&cluster, "taken", "bank,b,2.00\n", "not a readable manifest");
+    assert_balances(&cluster, "0.00, 1.00, 0.00");
 }
 
 /// Enough rows for two pages of a manifest, and for more output than a pipe holds.
@@ -155,93 +156,93 @@ fn long_file(last_row: &str) -> String {
 
 #[test]
 fn a_killed_import_has_recorded_every_row_before_its_first_payment() {
-    let mut rig = books("import-killed", "");
-    rig.scratch.file("pay", &long_file("last,bank,b,1.00"));
-    let mut command = rig.command(&["txn", "run", "pay", "--ledger", "EUR", "--run-id", "r", "--timeout", "60s"]);
+    let mut cluster = books("import-killed", "");
+    cluster.scratch.file("pay", &long_file("last,bank,b,1.00"));
+    let mut command = cluster.command(&["txn", "run", "pay", "--ledger", "EUR", "--run-id", "r", "--timeout", "60s"]);
     let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
     let mut output = BufReader::new(child.stdout.take().unwrap()).lines();
     assert!(output.next().unwrap().unwrap().contains("committed"));
     child.kill().unwrap();
     child.wait().unwrap();
-    assert_refused(&rig, "r", &long_file("edited,bank,b,1.00"), "line 402: last, no outcome yet");
+    assert_refused(&cluster, "r", &long_file("edited,bank,b,1.00"), "line 402: last, no outcome yet");
 
-    rig.cluster.kill(NodeId(2)).unwrap();
-    import(&rig, 3, "r", &long_file("last,bank,b,1.00"));
-    rig.start_all();
-    import(&rig, 0, "r --clients 32", &long_file("last,bank,b,1.00"));
-    assert_balances(&rig, "4.00, 1.00, 0.00");
+    cluster.cluster.kill(NodeId(2)).unwrap();
+    import(&cluster, 3, "r", &long_file("last,bank,b,1.00"));
+    cluster.start_all();
+    import(&cluster, 0, "r --clients 32", &long_file("last,bank,b,1.00"));
+    assert_balances(&cluster, "4.00, 1.00, 0.00");
 }
 
 #[test]
 fn of_concurrent_imports_with_different_rows_only_one_pays() {
-    let rig = books("import-concurrent", "");
+    let cluster = books("import-concurrent", "");
     for round in 0..5 {
         let children = [0, 1, 2].map(|version| {
             let file = format!("pay-{version}");
-            rig.scratch.file(&file, &format!("from,to,amount,reference\nbank,a,1.00,\nbank,b,1.00,{version}\n"));
-            rig.spawn(&format!("txn run {file} --ledger EUR --run-id r{round} --timeout 60s"))
+            cluster.scratch.file(&file, &format!("from,to,amount,reference\nbank,a,1.00,\nbank,b,1.00,{version}\n"));
+            cluster.spawn(&format!("txn run {file} --ledger EUR --run-id r{round} --timeout 60s"))
         });
         let mut statuses = children.map(|child| child.wait_with_output().unwrap().status.code());
         statuses.sort();
         assert_eq!(statuses, [0, 2, 2].map(Some));
     }
-    assert_balances(&rig, "5.00, 5.00, 0.00");
+    assert_balances(&cluster, "5.00, 5.00, 0.00");
 }
 
 #[test]
 fn a_user_with_few_rights_is_protected_too() {
-    let rig = books("import-rights", TLS);
-    rig.add_users(&["shop --role poster --ledgers 1,978 --names shop --keys orders"]);
-    let identity = format!("--identity {}", rig.identity("shop").display());
-    assert!(import(&rig, 1, &format!("may {identity}"), "bank,a,1.00\n").contains("must begin with a prefix"));
-    import(&rig, 0, &format!("shop:may {identity}"), "bank,a,1.00\n");
-    assert_refused(&rig, &format!("shop:may {identity}"), "bank,a,2.00\n", CHANGED);
-    assert_refused(&rig, "shop:may", "bank,a,2.00\n", CHANGED);
+    let cluster = books("import-rights", TLS);
+    cluster.add_users(&["shop --role poster --ledgers 1,978 --names shop --keys orders"]);
+    let identity = format!("--identity {}", cluster.identity("shop").display());
+    assert!(import(&cluster, 1, &format!("may {identity}"), "bank,a,1.00\n").contains("must begin with a prefix"));
+    import(&cluster, 0, &format!("shop:may {identity}"), "bank,a,1.00\n");
+    assert_refused(&cluster, &format!("shop:may {identity}"), "bank,a,2.00\n", CHANGED);
+    assert_refused(&cluster, "shop:may", "bank,a,2.00\n", CHANGED);
     for (status, rows, part) in [(1, "1,2,1\n100001,2,1\n", "1 committed"), (2, "1,2,2\n100001,2,1\n", CHANGED)] {
-        rig.scratch.file("rows.csv", rows);
-        rig.expect(status, &format!("run rows.csv --deadline 60s --run-id shop:raw {identity}"), part);
+        cluster.scratch.file("rows.csv", rows);
+        cluster.expect(status, &format!("run rows.csv --deadline 60s --run-id shop:raw {identity}"), part);
     }
 
     // No user gets a second manifest for a run id.
-    import(&rig, 0, "june", "id,from,to,amount\nshop:007,bank,b,1.00\n");
-    let output = import(&rig, 1, &format!("june {identity}"), "id,from,to,amount\nshop:7,bank,b,1.00\n");
+    import(&cluster, 0, "june", "id,from,to,amount\nshop:007,bank,b,1.00\n");
+    let output = import(&cluster, 1, &format!("june {identity}"), "id,from,to,amount\nshop:7,bank,b,1.00\n");
     assert!(output.contains("--run-id shop:NAME"), "{output}");
-    assert_balances(&rig, "1.00, 1.00, 0.00");
-    rig.expect(1, &format!("run rows.csv --deadline 60s --run-id june {identity}"), "may not use the run id");
+    assert_balances(&cluster, "1.00, 1.00, 0.00");
+    cluster.expect(1, &format!("run rows.csv --deadline 60s --run-id june {identity}"), "may not use the run id");
 
-    rig.scratch.file("rows.csv", "id,from,to,amount\na1,3,4,1\n");
-    let output = rig.says(0, &format!("run rows.csv --deadline 60s {identity}"));
+    cluster.scratch.file("rows.csv", "id,from,to,amount\na1,3,4,1\n");
+    let output = cluster.says(0, &format!("run rows.csv --deadline 60s {identity}"));
     let run_id = output.split_whitespace().nth(1).unwrap();
     assert!(run_id.starts_with("shop:"), "{output}");
-    rig.scratch.file("rows.csv", "id,from,to,amount\na2,3,4,1\n");
-    rig.expect(2, &format!("run rows.csv --deadline 60s --run-id {run_id}"), CHANGED);
+    cluster.scratch.file("rows.csv", "id,from,to,amount\na2,3,4,1\n");
+    cluster.expect(2, &format!("run rows.csv --deadline 60s --run-id {run_id}"), CHANGED);
 }
 
-fn restore_into_one_group(rig: &Rig) -> Rig {
-    rig.says(0, "backup saved");
-    let backup = rig.scratch.path("saved");
-    let layout = rig.scratch.file("one.toml", &configuration(1, &[&[1]]).replace("g2", "g1"));
-    let prepared = rig.scratch.run(&["--config", &layout, "backup", "restore", &backup, "--prepare", "new.toml"]);
+fn restore_into_one_group(cluster: &Rig) -> Rig {
+    cluster.says(0, "backup saved");
+    let backup = cluster.scratch.path("saved");
+    let layout = cluster.scratch.file("one.toml", &configuration(1, &[&[1]]).replace("g2", "g1"));
+    let prepared = cluster.scratch.run(&["--config", &layout, "backup", "restore", &backup, "--prepare", "new.toml"]);
     assert!(prepared.status.success(), "{prepared:?}");
-    let restored = Rig::start("import-copy", &std::fs::read_to_string(rig.scratch.path("new.toml")).unwrap());
+    let restored = Rig::start("import-copy", &std::fs::read_to_string(cluster.scratch.path("new.toml")).unwrap());
     restored.says(0, &format!("backup restore {backup}"));
     restored
 }
 
 #[test]
 fn a_manifest_has_no_texts_and_survives_a_restore_into_another_layout() {
-    let rig = books("import-restored", "");
+    let cluster = books("import-restored", "");
     let file = r#"{"writes": [{"key": "people/alice", "append": "secret"}]}"#;
-    import(&rig, 0, "r", file);
-    let client = rig.connect(0, Some(PATIENCE));
+    import(&cluster, 0, "r", file);
+    let client = cluster.connect(0, Some(PATIENCE));
     let page = "r:manifest:1".parse::<TxnName>().unwrap().txn(&client.map().map);
-    let records = rig.block_on(client.records(&[page], None)).unwrap();
+    let records = cluster.block_on(client.records(&[page], None)).unwrap();
     let [RecordReply::Found(record, _)] = &records[..] else { panic!("{records:?}") };
     assert!(!["alice", "secret"].iter().any(|word| text(&record.note).contains(word)), "{record:?}");
     let longer = format!("{file}\n{file}");
-    import(&rig, 0, "r", &longer);
+    import(&cluster, 0, "r", &longer);
 
-    let restored = restore_into_one_group(&rig);
+    let restored = restore_into_one_group(&cluster);
     assert_refused(&restored, "r", file, CHANGED);
     import(&restored, 0, "r", &format!("{longer}\n{file}"));
     assert_eq!(restored.says(0, "kv get people/alice"), "secretsecretsecret\n");
@@ -273,24 +274,24 @@ fn a_restored_run_that_lacks_pages_pays_nothing_new_until_it_is_adopted() {
     for marker in markers {
         partial.says(0, &format!("txn cancel {marker}"));
     }
-    let rig = restore_into_one_group(&partial);
-    import(&rig, 0, "lost", first);
-    assert_refused(&rig, "lost --column ignore=id", first, "without a manifest");
-    assert_refused(&rig, "lost", &first.replace("007", "7"), "without a manifest");
-    assert_refused(&rig, "grown", &second.replace("008", "8"), "without a manifest");
-    rig.scratch.file("rows.csv", "1,2,3\n");
-    rig.expect(2, "run rows.csv --deadline 60s --run-id raw --code 2", "without a manifest");
-    import(&rig, 0, "grown --adopt", &format!("{second}009,bank,c,1.00\n"));
-    assert_refused(&rig, "grown", &second, CHANGED);
-    import(&rig, 0, "new", "bank,c,1.00\n");
-    assert_balances(&rig, "1.00, 1.00, 2.00");
+    let cluster = restore_into_one_group(&partial);
+    import(&cluster, 0, "lost", first);
+    assert_refused(&cluster, "lost --column ignore=id", first, "without a manifest");
+    assert_refused(&cluster, "lost", &first.replace("007", "7"), "without a manifest");
+    assert_refused(&cluster, "grown", &second.replace("008", "8"), "without a manifest");
+    cluster.scratch.file("rows.csv", "1,2,3\n");
+    cluster.expect(2, "run rows.csv --deadline 60s --run-id raw --code 2", "without a manifest");
+    import(&cluster, 0, "grown --adopt", &format!("{second}009,bank,c,1.00\n"));
+    assert_refused(&cluster, "grown", &second, CHANGED);
+    import(&cluster, 0, "new", "bank,c,1.00\n");
+    assert_balances(&cluster, "1.00, 1.00, 2.00");
 }
 
 #[test]
 fn an_edited_scenario_is_refused_also_under_a_generated_run_id() {
-    let rig = books("import-scenario", "");
-    rig.scratch.file("rows.csv", "1,(1),\n,\"(1, 1001, 1)\",\n");
-    let output = rig.says(0, "run rows.csv --deadline 60s");
+    let cluster = books("import-scenario", "");
+    cluster.scratch.file("rows.csv", "1,(1),\n,\"(1, 1001, 1)\",\n");
+    let output = cluster.says(0, "run rows.csv --deadline 60s");
     let run_id = output.split_whitespace().nth(1).unwrap();
     for (status, run_id, rows, part) in [
         (2, run_id, "1,1001,2\n", "line 2: "),
@@ -299,33 +300,33 @@ fn an_edited_scenario_is_refused_also_under_a_generated_run_id() {
         // An id belongs to its debit account, so this row would be paid, too.
         (2, ".own", "id,from,to,amount\na1,3,2,1\n", CHANGED),
     ] {
-        rig.scratch.file("rows.csv", rows);
-        rig.expect(status, &format!("run rows.csv --deadline 60s --run-id {run_id}"), part);
+        cluster.scratch.file("rows.csv", rows);
+        cluster.expect(status, &format!("run rows.csv --deadline 60s --run-id {run_id}"), part);
     }
-    assert_refused(&rig, run_id, "bank,a,1.00\n", CHANGED);
-    assert_eq!(rig.says(0, "balance 1"), "7\n");
+    assert_refused(&cluster, run_id, "bank,a,1.00\n", CHANGED);
+    assert_eq!(cluster.says(0, "balance 1"), "7\n");
 }
 
 #[test]
 fn a_run_that_could_not_be_recorded_is_only_continued_with_adopt() {
-    let mut rig = Rig::start("import-unrecorded", &configuration(2, &[&[1, 2]]).replace("g2", "g1"));
-    rig.cluster.kill(NodeId(2)).unwrap();
-    rig.scratch.file("rows.csv", "1,2,1\n");
-    let output = rig.says(3, "run rows.csv --deadline 1s");
+    let mut cluster = Rig::start("import-unrecorded", &configuration(2, &[&[1, 2]]).replace("g2", "g1"));
+    cluster.cluster.kill(NodeId(2)).unwrap();
+    cluster.scratch.file("rows.csv", "1,2,1\n");
+    let output = cluster.says(3, "run rows.csv --deadline 1s");
     let run_id = output.split_whitespace().nth(1).unwrap();
     assert!(output.contains("--adopt"), "{output}");
-    rig.start_all();
-    rig.scratch.file("edited.csv", "1,2,2\n");
-    rig.expect(2, &format!("run edited.csv --deadline 60s --run-id {run_id}"), "without a manifest");
-    rig.says(0, &format!("run rows.csv --deadline 60s --run-id {run_id} --adopt"));
-    rig.expect(2, &format!("run edited.csv --deadline 60s --run-id {run_id}"), CHANGED);
-    assert_eq!(rig.says(0, "balance 1").lines().next(), Some("9"));
+    cluster.start_all();
+    cluster.scratch.file("edited.csv", "1,2,2\n");
+    cluster.expect(2, &format!("run edited.csv --deadline 60s --run-id {run_id}"), "without a manifest");
+    cluster.says(0, &format!("run rows.csv --deadline 60s --run-id {run_id} --adopt"));
+    cluster.expect(2, &format!("run edited.csv --deadline 60s --run-id {run_id}"), CHANGED);
+    assert_eq!(cluster.says(0, "balance 1").lines().next(), Some("9"));
 }
 
 #[test]
 fn the_first_page_of_a_manifest_does_not_vouch_for_later_rows() {
-    let mut rig = Rig::start("import-partial", &configuration(2, &[&[1], &[2]]));
-    let client = rig.connect(0, Some(PATIENCE));
+    let mut cluster = Rig::start("import-partial", &configuration(2, &[&[1], &[2]]));
+    let client = cluster.connect(0, Some(PATIENCE));
     let group_of_page = |run_id: &str, page: u16| {
         let name: TxnName = format!("{run_id}:manifest:{page}").parse().unwrap();
         client.group_of(name.txn(&client.map().map).first).unwrap()
@@ -335,15 +336,15 @@ fn the_first_page_of_a_manifest_does_not_vouch_for_later_rows() {
     // A run without a manifest has paid the first row and the last one.
     for transfer in ["transfer 1 2 1", "transfer 3 4 1"] {
         let id = xxh3_128(format!("{run_id}\0{transfer};1 1 0 0 0\0\0\0\0\0").as_bytes());
-        rig.says(0, &format!("{transfer} --id {id:032x}"));
+        cluster.says(0, &format!("{transfer} --id {id:032x}"));
     }
     let rows = "1,2,1\n".repeat(1700);
-    rig.scratch.file("rows.csv", &format!("{rows}3,4,1\n"));
-    rig.cluster.kill(NodeId(2)).unwrap();
-    rig.expect(3, &format!("run rows.csv --run-id {run_id} --adopt"), "nothing was sent");
-    rig.start_all();
-    rig.expect(0, &format!("txn show {run_id}:manifest:1"), "committed");
-    rig.scratch.file("rows.csv", &format!("{rows}3,4,2\n"));
-    rig.expect(2, &format!("run rows.csv --deadline 60s --run-id {run_id}"), "without a manifest");
-    assert_eq!(rig.says(0, "balance 3"), "9\n");
+    cluster.scratch.file("rows.csv", &format!("{rows}3,4,1\n"));
+    cluster.cluster.kill(NodeId(2)).unwrap();
+    cluster.expect(3, &format!("run rows.csv --run-id {run_id} --adopt"), "nothing was sent");
+    cluster.start_all();
+    cluster.expect(0, &format!("txn show {run_id}:manifest:1"), "committed");
+    cluster.scratch.file("rows.csv", &format!("{rows}3,4,2\n"));
+    cluster.expect(2, &format!("run rows.csv --deadline 60s --run-id {run_id}"), "without a manifest");
+    assert_eq!(cluster.says(0, "balance 3"), "9\n");
 }

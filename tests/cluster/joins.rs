@@ -18,8 +18,8 @@ const N1: NodeId = NodeId(1);
 const N3: NodeId = NodeId(3);
 const N10: NodeId = NodeId(10);
 
-/// Runs `drachma node --id n10` with these arguments as if on another machine: in its own directory, without a configuration.
-/// Waits until it serves requests.
+/// Runs `drachma node --id n10` with these arguments as if on another machine: in its own directory, without a
+/// configuration. Waits until it serves requests.
 #[track_caller]
 fn start_elsewhere(machine: &Scratch, arguments: &[&str]) -> Running {
     let log = machine.0.join("log");
@@ -41,17 +41,17 @@ fn addresses() -> (ports::Ports, [String; 2]) {
 
 #[test]
 fn a_new_node_at_the_address_of_a_dead_one_is_told_a_way_that_works() {
-    let mut rig = three("join-dead", "");
+    let mut cluster = three("join-dead", "");
     let machine = Scratch::new("dead");
-    let seed = rig.address(N1);
-    let address = rig.address(N3);
-    rig.cluster.kill(N3).unwrap();
+    let seed = cluster.address(N1);
+    let address = cluster.address(N3);
+    cluster.cluster.kill(N3).unwrap();
     let join = |id| vec!["node", "--id", id, "--endpoints", &seed, "--address", &address, "--timeout", "30s"];
     let ways = ["`--id n3`", "`drachma group member replace-disk n3`", "`drachma group member replace n3 n10`"];
     machine.refused(&join("n10"), 2, &ways);
     let _node = Running(command(&machine.0, &join("n3")).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap());
     until("n3 listens", || std::net::TcpStream::connect(&address).is_ok());
-    assert!(run(&rig, "group member replace-disk n3").contains("admitted"));
+    assert!(run(&cluster, "group member replace-disk n3").contains("admitted"));
 }
 
 fn three(name: &str, more: &str) -> Rig {
@@ -59,22 +59,22 @@ fn three(name: &str, more: &str) -> Rig {
 }
 
 #[track_caller]
-fn run(rig: &Rig, line: &str) -> String {
-    let output = rig.cli(&[&line.split(' ').collect::<Vec<_>>()[..], &["--timeout", "30s"]].concat());
+fn run(cluster: &Rig, line: &str) -> String {
+    let output = cluster.cli(&[&line.split(' ').collect::<Vec<_>>()[..], &["--timeout", "30s"]].concat());
     assert!(output.status.success(), "{line}: {}{}", text(&output.stdout), text(&output.stderr));
-    rig.block_on(rig.client.refresh_map(PATIENCE));
+    cluster.block_on(cluster.client.refresh_map(PATIENCE));
     text(&output.stdout)
 }
 
-fn add_node(rig: &mut Rig, node: NodeId) {
+fn add_node(cluster: &mut Rig, node: NodeId) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    runtime.block_on(rig.cluster.add_nodes(&[node], PATIENCE)).unwrap();
+    runtime.block_on(cluster.cluster.add_nodes(&[node], PATIENCE)).unwrap();
 }
 
 /// The incarnation with which a node votes in a group.
-fn incarnation(rig: &mut Rig, group: u16, node: NodeId) -> Incarnation {
-    let leader = rig.leader(group);
-    match rig.ask(leader, group, OperatorCall::LeaderStatus(NoArguments {})) {
+fn incarnation(cluster: &mut Rig, group: u16, node: NodeId) -> Incarnation {
+    let leader = cluster.leader(group);
+    match cluster.ask(leader, group, OperatorCall::LeaderStatus(NoArguments {})) {
         OperatorAnswer::LeaderStatus(status) => status.members.unwrap().voter(node).unwrap().incarnation,
         other => panic!("{other:?}"),
     }
@@ -87,17 +87,17 @@ fn replicas(directory: &Path) -> usize {
 
 #[test]
 fn a_node_joins_by_a_seed_and_later_needs_only_its_data_directory() {
-    let mut rig = three("join", "");
+    let mut cluster = three("join", "");
     let machine = Scratch::new("join-n10");
     let (_ports, [first, second]) = addresses();
     // This one gets to know the new node although it is down.
-    rig.cluster.kill(N3).unwrap();
-    let seed = rig.address(N1);
+    cluster.cluster.kill(N3).unwrap();
+    let seed = cluster.address(N1);
     let node = start_elsewhere(&machine, &["--endpoints", &seed, "--address", &first]);
-    rig.restart(N3);
-    until("n3 knows n10", || rig.map_of(N3).node(N10).is_some());
-    run(&rig, "group member replace n3 n10");
-    until("n3 has deleted its replicas", || replicas(&data::directory(rig.cluster.data(), N3)) == 0);
+    cluster.restart(N3);
+    until("n3 knows n10", || cluster.map_of(N3).node(N10).is_some());
+    run(&cluster, "group member replace n3 n10");
+    until("n3 has deleted its replicas", || replicas(&data::directory(cluster.cluster.data(), N3)) == 0);
     let settings = std::fs::read_to_string(machine.0.join("data/n10/cluster.toml")).unwrap();
     assert!(settings.contains("leader_timeout = \"1s\""), "{settings}");
 
@@ -105,64 +105,67 @@ fn a_node_joins_by_a_seed_and_later_needs_only_its_data_directory() {
     drop(start_elsewhere(&machine, &[]));
     // The others find it at a new address, and need it for a majority.
     let node = start_elsewhere(&machine, &["--endpoints", &seed, "--address", &second]);
-    until("n1 has the new address", || rig.map_of(N1).node(N10).unwrap().address == second);
-    rig.cluster.kill(NodeId(2)).unwrap();
-    rig.assert_serves(1);
-    rig.restart(NodeId(2));
+    until("n1 has the new address", || cluster.map_of(N1).node(N10).unwrap().address == second);
+    cluster.cluster.kill(NodeId(2)).unwrap();
+    cluster.assert_serves(1);
+    cluster.restart(NodeId(2));
 
     // Its disk is replaced.
     drop(node);
     std::fs::remove_dir_all(machine.0.join("data")).unwrap();
     let _node = start_elsewhere(&machine, &["--endpoints", &seed]);
-    assert_eq!(run(&rig, "group member replace-disk n10").matches("admitted").count(), 3);
+    assert_eq!(run(&cluster, "group member replace-disk n10").matches("admitted").count(), 3);
 }
 
 #[test]
 fn a_node_joins_with_only_the_file_from_cert_join() {
-    let rig = three("join-tls", TLS);
+    let cluster = three("join-tls", TLS);
     let machine = Scratch::new("join-tls-n10");
     let (_ports, [address, _]) = addresses();
-    let seed = rig.address(N1);
+    let seed = cluster.address(N1);
     machine.refused(&["node", "--id", "n10", "--endpoints", &seed, "--address", &address], 2, &["requires TLS"]);
-    run(&rig, "access cert join n10 --zone rack-7");
-    let owner = rig.identity("owner").display().to_string();
+    run(&cluster, "access cert join n10 --zone rack-7");
+    let owner = cluster.identity("owner").display().to_string();
     let file = machine.0.join("n10.pem");
     let as_owner = ["node", "--id", "n10", "--endpoints", &seed, "--address", &address, "--identity", &owner];
     machine.refused(&as_owner, 2, &["drachma access cert join n10"]);
-    std::fs::rename(rig.identity("n10"), &file).unwrap();
+    std::fs::rename(cluster.identity("n10"), &file).unwrap();
     drop(start_elsewhere(&machine, &["--identity", "n10.pem", "--address", &address]));
     std::fs::remove_file(file).unwrap();
     let mut node = start_elsewhere(&machine, &[]);
     // The owner reaches it, so it has the cluster's users.
-    run(&rig, "group member add g1 n10 --read-only");
-    until("n10 has a replica", || rig.count(N10, "replicas_created") == 1);
-    until("n10 has kept the zone of its join file", || rig.map_of(N1).zone(N10) == Some("rack-7"));
-    let OperatorAnswer::Founding(founding) = rig.ask(N10, 0, OperatorCall::Founding(NoArguments {})) else { panic!() };
+    run(&cluster, "group member add g1 n10 --read-only");
+    until("n10 has a replica", || cluster.count(N10, "replicas_created") == 1);
+    until("n10 has kept the zone of its join file", || cluster.map_of(N1).zone(N10) == Some("rack-7"));
+    let OperatorAnswer::Founding(founding) = cluster.ask(N10, 0, OperatorCall::Founding(NoArguments {})) else {
+        panic!()
+    };
     assert_eq!(founding.access, "", "only nodes get the users");
 
-    run(&rig, "group member remove g1 n10");
-    run(&rig, "node remove n10");
+    run(&cluster, "group member remove g1 n10");
+    run(&cluster, "node remove n10");
     assert_eq!(node.0.wait().unwrap().code(), Some(2));
     machine.refused(&["node", "--id", "n10"], 2, &["n10 was removed from its cluster"]);
-    let refused = rig.connect_with(&machine.0.join("data/tls/n10.pem")).err();
+    let refused = cluster.connect_with(&machine.0.join("data/tls/n10.pem")).err();
     assert!(refused.is_some_and(|error| error.to_string().contains("was removed")));
 }
 
 #[test]
 fn an_id_or_address_is_given_once_and_an_interrupted_join_is_repeated() {
-    let rig = Rig::start("join-twice", &configuration(1, &[&[1], &[1]]));
+    let cluster = Rig::start("join-twice", &configuration(1, &[&[1], &[1]]));
     let machine = Scratch::new("twice-a");
     let other = Scratch::new("twice-b");
     let (_ports, [first, second]) = addresses();
-    let seed = rig.address(N1);
-    // Both machines have formatted their directories, and the cluster has agreed to the first, which has not heard that.
+    let seed = cluster.address(N1);
+    // Both machines have formatted their directories, and the cluster has agreed to the first, which has not heard
+    // that.
     let begin = |machine: &Scratch| {
-        data::format_with(rig.cluster.settings(), &rig.map_of(N1), &machine.0.join("data"), N10).unwrap();
+        data::format_with(cluster.cluster.settings(), &cluster.map_of(N1), &machine.0.join("data"), N10).unwrap();
         Joining::resume(&machine.0.join("data/n10"), N10).unwrap().unwrap().directory()
     };
     let [directory, _] = [&machine, &other].map(begin);
     let order = ClusterOrder::Join((N10, first.clone(), directory));
-    rig.ask(N1, GroupId::NONE.0, OperatorCall::ChangeCluster(ClusterCall { order }));
+    cluster.ask(N1, GroupId::NONE.0, OperatorCall::ChangeCluster(ClusterCall { order }));
 
     let join = |id, address| ["node", "--id", id, "--endpoints", &seed, "--address", address];
     for id in ["n10", "n1"] {
@@ -179,111 +182,115 @@ fn an_id_or_address_is_given_once_and_an_interrupted_join_is_repeated() {
     assert!(other.content().is_empty(), "a refused node keeps nothing");
     let _node = start_elsewhere(&machine, &["--endpoints", &seed, "--address", &first]);
     other.refused(&join("n10", &second), 2, &["is already a node of this cluster"]);
-    assert_eq!(rig.map_of(N1).nodes.iter().map(|fact| fact.joined_with).collect::<Vec<_>>(), [None, Some(directory)]);
+    assert_eq!(
+        cluster.map_of(N1).nodes.iter().map(|fact| fact.joined_with).collect::<Vec<_>>(),
+        [None, Some(directory)]
+    );
 }
 
 #[test]
 fn a_node_that_returns_to_a_group_is_a_new_replica() {
-    let mut rig = three("g35", "");
-    add_node(&mut rig, N10);
-    rig.assert_serves(1);
-    let old = incarnation(&mut rig, 1, N3);
-    let directory = data::directory(rig.cluster.data(), N3);
-    run(&rig, "group member replace n3 n10");
-    until("n3 has deleted its replicas", || rig.count(N3, "replicas_deleted") == 3);
+    let mut cluster = three("g35", "");
+    add_node(&mut cluster, N10);
+    cluster.assert_serves(1);
+    let old = incarnation(&mut cluster, 1, N3);
+    let directory = data::directory(cluster.cluster.data(), N3);
+    run(&cluster, "group member replace n3 n10");
+    until("n3 has deleted its replicas", || cluster.count(N3, "replicas_deleted") == 3);
     assert_eq!(replicas(&directory), 0);
-    rig.assert_serves(2);
-    run(&rig, "group member replace n10 n3");
-    assert_ne!(incarnation(&mut rig, 1, N3), old);
-    rig.restart(N3);
-    rig.cluster.kill(N1).unwrap();
-    rig.assert_serves(3);
-    rig.restart(N1);
-    rig.settled();
+    cluster.assert_serves(2);
+    run(&cluster, "group member replace n10 n3");
+    assert_ne!(incarnation(&mut cluster, 1, N3), old);
+    cluster.restart(N3);
+    cluster.cluster.kill(N1).unwrap();
+    cluster.assert_serves(3);
+    cluster.restart(N1);
+    cluster.settled();
 }
 
 #[test]
 fn an_old_disk_deletes_its_replicas_or_learns_that_its_node_was_removed() {
-    let mut rig = three("old-disk", "");
-    add_node(&mut rig, N10);
-    rig.cluster.kill(N3).unwrap();
-    let directory = data::directory(rig.cluster.data(), N3);
-    let copy = rig.scratch.0.join("copy");
+    let mut cluster = three("old-disk", "");
+    add_node(&mut cluster, N10);
+    cluster.cluster.kill(N3).unwrap();
+    let directory = data::directory(cluster.cluster.data(), N3);
+    let copy = cluster.scratch.0.join("copy");
     super::members::copy_all(&directory, &copy);
-    run(&rig, "group member replace n3 n10");
-    rig.restart(N3);
+    run(&cluster, "group member replace n3 n10");
+    cluster.restart(N3);
     until("n3 has deleted its replicas", || replicas(&directory) == 0);
 
-    rig.cluster.kill(N3).unwrap();
-    run(&rig, "node remove n3");
+    cluster.cluster.kill(N3).unwrap();
+    run(&cluster, "node remove n3");
     std::fs::remove_dir_all(&directory).unwrap();
     std::fs::rename(copy, &directory).unwrap();
     for _ in 0..2 {
-        let output = rig.cli(&["node", "--id", "n3"]);
+        let output = cluster.cli(&["node", "--id", "n3"]);
         assert!(text(&output.stderr).contains("n3 was removed from its cluster"), "{}", text(&output.stderr));
     }
-    let map = storage::cluster_map(&directory, rig.client.cluster(), N3).unwrap();
+    let map = storage::cluster_map(&directory, cluster.client.cluster(), N3).unwrap();
     assert!(map.node(N3).unwrap().is_removed);
-    rig.assert_serves(1);
+    cluster.assert_serves(1);
 }
 
 #[test]
 fn a_node_that_has_missed_all_new_members_says_so_and_takes_the_map_of_another() {
-    let mut rig = Rig::start("sync", &configuration(3, &[&[1], &[3]]));
+    let mut cluster = Rig::start("sync", &configuration(3, &[&[1], &[3]]));
     let n2 = NodeId(2);
-    until("n3 has the members", || rig.map_of(N3).groups.iter().all(|fact| !fact.may_found()));
-    rig.cluster.kill(N3).unwrap();
-    run(&rig, "group relocate g1 n2");
-    let aside = data::directory(rig.cluster.data(), N1).join("aside");
-    until("n1 has deleted its replica", || rig.count(N1, "replicas_deleted") == 1);
+    until("n3 has the members", || cluster.map_of(N3).groups.iter().all(|fact| !fact.may_found()));
+    cluster.cluster.kill(N3).unwrap();
+    run(&cluster, "group relocate g1 n2");
+    let aside = data::directory(cluster.cluster.data(), N1).join("aside");
+    until("n1 has deleted its replica", || cluster.count(N1, "replicas_deleted") == 1);
     assert!(aside.exists());
     until("its space is free", || std::fs::read_dir(&aside).unwrap().count() == 0);
-    rig.cluster.kill(N1).unwrap();
-    rig.restart(N3);
-    until("n3 asks for help", || rig.log(N3).contains("drachma node sync n3 --from"));
-    assert_eq!(rig.map_of(N3).group(GroupId(1)).unwrap().voters, [N1]);
-    run(&rig, "node sync n3 --from n2");
-    assert_eq!(rig.map_of(N3).group(GroupId(1)).unwrap().voters, [n2]);
-    rig.assert_serves(1);
+    cluster.cluster.kill(N1).unwrap();
+    cluster.restart(N3);
+    until("n3 asks for help", || cluster.log(N3).contains("drachma node sync n3 --from"));
+    assert_eq!(cluster.map_of(N3).group(GroupId(1)).unwrap().voters, [N1]);
+    run(&cluster, "node sync n3 --from n2");
+    assert_eq!(cluster.map_of(N3).group(GroupId(1)).unwrap().voters, [n2]);
+    cluster.assert_serves(1);
 }
 
 #[test]
 fn a_group_that_has_never_had_a_leader_is_removed() {
-    let mut rig = Rig::start("abandon", &configuration(3, &[&[1], &[1]]));
-    rig.cluster.kill(N3).unwrap();
-    let order = |rig: &Rig, order| rig.ask(N1, GroupId::NONE.0, OperatorCall::ChangeCluster(ClusterCall { order }));
-    order(&rig, ClusterOrder::FoundGroup(GroupFact::founding(GroupId(3), vec![N1, NodeId(2), N3], Vec::new())));
-    until("n2 has its replica", || rig.count(NodeId(2), "replicas_created") == 1);
-    run(&rig, "group remove g3");
-    until("n2 has deleted it", || rig.count(NodeId(2), "replicas_deleted") == 1);
-    rig.restart(N3);
-    until("n3 knows", || rig.map_of(N3).group(GroupId(3)).is_some_and(|fact| fact.stage == GroupStage::Closed));
-    run(&rig, "node remove n3");
-    order(&rig, ClusterOrder::AbandonGroup(GroupId(1)));
-    rig.assert_serves(1);
+    let mut cluster = Rig::start("abandon", &configuration(3, &[&[1], &[1]]));
+    cluster.cluster.kill(N3).unwrap();
+    let order =
+        |cluster: &Rig, order| cluster.ask(N1, GroupId::NONE.0, OperatorCall::ChangeCluster(ClusterCall { order }));
+    order(&cluster, ClusterOrder::FoundGroup(GroupFact::founding(GroupId(3), vec![N1, NodeId(2), N3], Vec::new())));
+    until("n2 has its replica", || cluster.count(NodeId(2), "replicas_created") == 1);
+    run(&cluster, "group remove g3");
+    until("n2 has deleted it", || cluster.count(NodeId(2), "replicas_deleted") == 1);
+    cluster.restart(N3);
+    until("n3 knows", || cluster.map_of(N3).group(GroupId(3)).is_some_and(|fact| fact.stage == GroupStage::Closed));
+    run(&cluster, "node remove n3");
+    order(&cluster, ClusterOrder::AbandonGroup(GroupId(1)));
+    cluster.assert_serves(1);
 }
 
 #[test]
 fn a_group_is_founded_with_a_witness_which_restarts_without_a_snapshot() {
     let text = configuration(3, &[&[1, 2], &[1, 2]]).replace("\"n2\"]\n", "\"n2\"]\nwitness = \"n3\"\n");
-    let mut rig = Rig::start("witness", &text);
-    let start = |rig: &Rig| match rig.ask(N3, 1, OperatorCall::ReplicaStatus(NoArguments {})) {
+    let mut cluster = Rig::start("witness", &text);
+    let start = |cluster: &Rig| match cluster.ask(N3, 1, OperatorCall::ReplicaStatus(NoArguments {})) {
         OperatorAnswer::ReplicaStatus(status) if status.witness => status.start,
         other => panic!("{other:?}"),
     };
     let mut seed = 0;
     until("the witness drops entries", || {
         seed += 1;
-        rig.assert_serves(seed);
-        start(&rig) > Slot(0)
+        cluster.assert_serves(seed);
+        start(&cluster) > Slot(0)
     });
-    rig.restart(N3);
+    cluster.restart(N3);
     // It is a full replica of g0.
-    let mut snapshots = std::fs::read_dir(rig.cluster.data().join("n3/snapshots")).unwrap();
+    let mut snapshots = std::fs::read_dir(cluster.cluster.data().join("n3/snapshots")).unwrap();
     assert!(snapshots.all(|file| file.unwrap().file_name().to_string_lossy().starts_with("g0-")));
-    let leader = rig.leader(1);
-    rig.cluster.kill(leader).unwrap();
-    rig.assert_serves(seed + 1);
+    let leader = cluster.leader(1);
+    cluster.cluster.kill(leader).unwrap();
+    cluster.assert_serves(seed + 1);
 }
 
 #[test]

@@ -1,4 +1,5 @@
-//! Imports a journal of three years, and compares the balance sheet and the income statement of every month with hledger's.
+//! Imports a journal of three years, and compares the balance sheet and the income statement of every month with
+//! hledger's.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -28,8 +29,8 @@ const LINES: [(&str, &str); 8] = [
     ("expenses:wages", "expense"),
 ];
 
-/// The amounts of each line and type, and the earnings, in cents by month: closing amounts for the balance sheet, and changes for the
-/// income statement.
+/// The amounts of each line and type, and the earnings, in cents by month: closing amounts for the balance sheet, and
+/// changes for the income statement.
 type Statements = BTreeMap<String, Vec<i64>>;
 
 struct Entry {
@@ -97,7 +98,7 @@ fn expected(journal: &[Entry]) -> Statements {
     all
 }
 
-fn of_hledger(rig: &Rig, journal: &[Entry]) -> Option<Statements> {
+fn of_hledger(cluster: &Rig, journal: &[Entry]) -> Option<Statements> {
     let mut file = String::new();
     for Entry { at, legs, .. } in journal {
         writeln!(file, "\n{}", &at[.."2019-01-01".len()]).unwrap();
@@ -105,7 +106,7 @@ fn of_hledger(rig: &Rig, journal: &[Entry]) -> Option<Statements> {
             writeln!(file, "  {from}  {0}\n  {to}  -{0}", decimal(*cents)).unwrap();
         }
     }
-    let file = rig.scratch.file("books.journal", &file);
+    let file = cluster.scratch.file("books.journal", &file);
     let mut all = Statements::new();
     for report in ["balancesheetequity", "incomestatement"] {
         let options = "--monthly --depth 2 --begin 2019-01-01 --end 2022-01-01 --output-format csv".split(' ');
@@ -128,45 +129,46 @@ fn of_hledger(rig: &Rig, journal: &[Entry]) -> Option<Statements> {
     Some(all)
 }
 
-fn of_drachma(rig: &Rig) -> Statements {
-    let books = Books::new(rig.client.clone());
+fn of_drachma(cluster: &Rig) -> Statements {
+    let books = Books::new(cluster.client.clone());
     let ledger = "USD".parse().unwrap();
     let mut all = Statements::new();
     for month in 0..MONTHS {
         let [since, until] = [month, month + 1].map(|month| Some(moment(&first_day(month))));
         let request = ReportRequest { since, until, dates: Dated::Effective, ..ReportRequest::new(By::Chart) };
-        let report = rig.block_on(books.report(&ledger, &request, Some(PATIENCE))).unwrap();
-        let lines = report.lines.iter().map(|it| (it.label.as_str(), it.kind.unwrap(), it.figures));
+        let report = cluster.block_on(books.report(&ledger, &request, Some(PATIENCE))).unwrap();
+        let lines = report.lines.iter().map(|line| (line.label.as_str(), line.kind.unwrap(), line.figures));
         let types = report.types.iter().map(|(kind, figures)| (kind.name(), *kind, *figures));
-        for (name, kind, it) in lines.chain(types).chain([("earnings", AccountType::Income, report.earnings.unwrap())])
+        for (name, kind, figures) in
+            lines.chain(types).chain([("earnings", AccountType::Income, report.earnings.unwrap())])
         {
             let is_change = matches!(kind, AccountType::Income | AccountType::Expense);
-            let amount = if is_change { it.change } else { it.closing.unwrap() };
+            let amount = if is_change { figures.change } else { figures.closing.unwrap() };
             all.entry(name.to_owned()).or_default().push(cents(&amount.to_string()));
         }
     }
     all
 }
 
-fn import(rig: &Rig, journal: &[Entry]) {
-    let books = Books::new(rig.client.clone());
+fn import(cluster: &Rig, journal: &[Entry]) {
+    let books = Books::new(cluster.client.clone());
     let wait = Some(PATIENCE);
     let usd = LedgerDefinition { name: "USD".parse().unwrap(), number: 840, scale: 2 };
-    rig.block_on(books.define(&usd, wait)).unwrap();
+    cluster.block_on(books.define(&usd, wait)).unwrap();
     for name in accounts() {
         let new = Create { rule: Rule::None, ..Create::new(usd.name.clone().into(), name.parse().unwrap()) };
-        rig.block_on(books.create(&new, wait)).unwrap();
+        cluster.block_on(books.create(&new, wait)).unwrap();
     }
     let payment = |(index, Entry { at, legs, .. }): (usize, &Entry)| {
         let legs = legs.iter().map(|(from, to, cents)| Leg::parse("USD", from, to, &decimal(*cents)).unwrap());
         (format!("old:{index}").parse().unwrap(), Payment { effective_at: Some(moment(at)), ..Payment::of(legs) })
     };
     for some in journal.iter().enumerate().map(payment).collect::<Vec<_>>().chunks(20) {
-        assert!(rig.block_on(books.pay_all(some, wait)).iter().all(Result::is_ok));
+        assert!(cluster.block_on(books.pay_all(some, wait)).iter().all(Result::is_ok));
     }
     let lines = LINES.map(|(line, kind)| json!({"label": line, "type": kind, "match": format!("{line}:*")}));
-    rig.scratch.file("chart.json", &json!({"lines": lines}).to_string());
-    rig.says(0, "ledger chart USD --set chart.json");
+    cluster.scratch.file("chart.json", &json!({"lines": lines}).to_string());
+    cluster.says(0, "ledger chart USD --set chart.json");
 }
 
 /// One node with this many groups.
@@ -176,53 +178,53 @@ fn shape(groups: usize) -> String {
 }
 
 /// The commands that replay the stream agree with the cluster's report, and know effective dates.
-fn check_commands(rig: &Rig, journal: &[Entry]) {
+fn check_commands(cluster: &Rig, journal: &[Entry]) {
     for words in ["", " --by name --line assets:bank", " --depth 1 --no-balances --output json"] {
         let line = format!("ledger report --ledger USD --since 2020-02-01 --until 2020-03-01 --effective{words}");
         // Progress and the remark on the open period may follow, on standard error.
-        let live = rig.says(0, &line);
-        let saved = rig.says(0, &format!("{line} --backup saved"));
+        let live = cluster.says(0, &line);
+        let saved = cluster.says(0, &format!("{line} --backup saved"));
         let figures = live.split_once("These figures are not final").map_or(live.as_str(), |(figures, _)| figures);
         assert!(saved.starts_with(figures), "{live}{saved}");
     }
     let label = "Frais\u{a0}bancaires";
     let chart = json!({"lines": [{"label": label, "type": "expense", "match": "*"}]});
-    rig.scratch.file("french.json", &chart.to_string());
-    rig.expect(0, "ledger report --ledger USD --as jsonl --backup saved --chart french.json", label);
+    cluster.scratch.file("french.json", &chart.to_string());
+    cluster.expect(0, "ledger report --ledger USD --as jsonl --backup saved --chart french.json", label);
     let legs = || journal.iter().filter(|entry| entry.month < 12).flat_map(|entry| &entry.legs);
     let total = format!(",{0},{0},0.00\n", decimal(legs().map(|leg| leg.2).sum()));
     for (index, source) in ["", " --backup saved"].into_iter().enumerate() {
         let line = format!("ledger trial-balance --ledger USD --at 2020-01-01 --as csv{source}");
-        rig.expect(0, &line, "imported later");
-        rig.expect(0, &format!("{line} --effective"), &total);
+        cluster.expect(0, &line, "imported later");
+        cluster.expect(0, &format!("{line} --effective"), &total);
         let line = format!("ledger export year-{index} --at 2020-01-01 --effective --output json{source}");
-        rig.expect(0, &line, &format!("\"transfers\":{},", legs().count()));
+        cluster.expect(0, &line, &format!("\"transfers\":{},", legs().count()));
     }
 }
 
 #[test]
 fn every_month_of_an_imported_journal_has_the_statements_of_hledger() {
-    let mut rig = Rig::start("journal", &shape(3));
-    let journal = journal(&mut rig.rng);
+    let mut cluster = Rig::start("journal", &shape(3));
+    let journal = journal(&mut cluster.rng);
     let expected = expected(&journal);
-    match of_hledger(&rig, &journal) {
+    match of_hledger(&cluster, &journal) {
         Some(found) => assert_eq!(found, expected, "hledger"),
         None => skip("there is no hledger"),
     }
-    import(&rig, &journal);
-    assert_eq!(of_drachma(&rig), expected);
+    import(&cluster, &journal);
+    assert_eq!(of_drachma(&cluster), expected);
 
     for line in ["account move assets:bank:0 income:fees:1 g3 --ledger USD", "shard move s0-s11 g2", "backup saved"] {
-        rig.says(0, line);
+        cluster.says(0, line);
     }
-    assert_eq!(of_drachma(&rig), expected, "after moves");
-    check_commands(&rig, &journal);
+    assert_eq!(of_drachma(&cluster), expected, "after moves");
+    check_commands(&cluster, &journal);
 
-    let saved = rig.scratch.path("saved");
-    let shape = rig.scratch.file("shape.toml", &shape(2));
-    let output = rig.scratch.run(&["--config", &shape, "backup", "restore", &saved, "--prepare", "new.toml"]);
+    let saved = cluster.scratch.path("saved");
+    let shape = cluster.scratch.file("shape.toml", &shape(2));
+    let output = cluster.scratch.run(&["--config", &shape, "backup", "restore", &saved, "--prepare", "new.toml"]);
     assert!(output.status.success(), "{output:?}");
-    let restored = Rig::start("journal_restored", &std::fs::read_to_string(rig.scratch.path("new.toml")).unwrap());
+    let restored = Rig::start("journal_restored", &std::fs::read_to_string(cluster.scratch.path("new.toml")).unwrap());
     restored.says(0, &format!("backup restore {saved}"));
     assert_eq!(of_drachma(&restored), expected, "after a restore");
 }

@@ -39,7 +39,14 @@ impl Model {
     }
 
     fn account_of(&mut self, group: u64, not: u64) -> u64 {
-        self.pick(&self.balances.keys().copied().filter(|it| group_of(*it) == group && *it != not).collect::<Vec<_>>())
+        self.pick(
+            &self
+                .balances
+                .keys()
+                .copied()
+                .filter(|account| group_of(*account) == group && *account != not)
+                .collect::<Vec<_>>(),
+        )
     }
 
     fn nodes_up(&self, group: u64) -> Vec<u64> {
@@ -63,7 +70,8 @@ impl Model {
                 self.down.insert(node);
             }
         }
-        self.live = Some(GROUPS.iter().flat_map(|it| self.nodes_up(*it)).map(|node| format!("n{node}")).collect());
+        self.live =
+            Some(GROUPS.iter().flat_map(|group| self.nodes_up(*group)).map(|node| format!("n{node}")).collect());
     }
 
     fn row(&mut self, row: &str, mut expected: Value) {
@@ -81,7 +89,8 @@ impl Model {
         let is_served = self.has_majority(from) && self.has_majority(to);
         let mut debit = self.account_of(from, 0);
         let mut amount = 1 + self.rng.below(8);
-        // A transfer that lacks funds may be rejected even during an outage. The rows before one cannot empty all accounts.
+        // A transfer that lacks funds may be rejected even during an outage. The rows before one cannot empty all
+        // accounts.
         while !is_served && self.balances[&debit] < amount {
             debit = self.account_of(from, 0);
             amount = 1;
@@ -141,7 +150,8 @@ impl Model {
         }
     }
 
-    /// Takes a group's majority for the rest of the set, and sends it one row of each kind. Each waits for the whole deadline.
+    /// Takes a group's majority for the rest of the set, and sends it one row of each kind. Each waits for the whole
+    /// deadline.
     fn outage(&mut self) {
         let lost = self.pick(&GROUPS);
         while self.has_majority(lost) {

@@ -15,160 +15,160 @@ const GROUP: GroupId = GroupId(1);
 const TRIES: usize = 20;
 
 /// A client that contacts this node first.
-fn near(rig: &Rig, node: NodeId) -> Client {
-    let settings = rig.cluster.settings();
+fn near(cluster: &Rig, node: NodeId) -> Client {
+    let settings = cluster.cluster.settings();
     // And one of another group, in case the first does not respond.
-    let other = rig.members(GroupId(2))[0];
+    let other = cluster.members(GroupId(2))[0];
     let endpoints = [other, node].map(|node| settings.node_address(node).unwrap().to_owned()).to_vec();
-    let options = Options { endpoints, ..rig.cluster.client_options(Some(PATIENCE)) };
-    rig.block_on(Client::connect(options)).unwrap()
+    let options = Options { endpoints, ..cluster.cluster.client_options(Some(PATIENCE)) };
+    cluster.block_on(Client::connect(options)).unwrap()
 }
 
-fn followers(rig: &mut Rig) -> (NodeId, Vec<NodeId>) {
-    let leader = rig.await_leader(GROUP, None);
-    (leader, rig.members(GROUP).into_iter().filter(|node| *node != leader).collect())
+fn followers(cluster: &mut Rig) -> (NodeId, Vec<NodeId>) {
+    let leader = cluster.await_leader(GROUP, None);
+    (leader, cluster.members(GROUP).into_iter().filter(|node| *node != leader).collect())
 }
 
 #[test]
 fn a_write_that_was_accepted_at_level_any_is_lost_in_a_failover() {
-    let mut rig = Rig::by_range("a_write_that_was_accepted_at_level_any_is_lost_in_a_failover");
+    let mut cluster = Rig::by_range("a_write_that_was_accepted_at_level_any_is_lost_in_a_failover");
     let mut sent = Vec::new();
     let lost = (0..TRIES).find_map(|_| {
-        let moving = transfer(rig.rng.next_u128(), 1, 2, 1);
-        sent.push((moving, rig.block_on(rig.client.transfer(moving, None)).status));
-        let (leader, others) = followers(&mut rig);
+        let moving = transfer(cluster.rng.next_u128(), 1, 2, 1);
+        sent.push((moving, cluster.block_on(cluster.client.transfer(moving, None)).status));
+        let (leader, others) = followers(&mut cluster);
         for node in others.iter() {
-            rig.cluster.kill(*node).unwrap();
+            cluster.cluster.kill(*node).unwrap();
         }
-        let moving = transfer(rig.rng.next_u128(), 1, 2, 1);
-        let session = rig.client.session();
-        let done = rig.block_on(session.transfer(moving, Level::Any, Some(Duration::from_millis(200)))).unwrap();
-        rig.cluster.kill(leader).unwrap();
+        let moving = transfer(cluster.rng.next_u128(), 1, 2, 1);
+        let session = cluster.client.session();
+        let done = cluster.block_on(session.transfer(moving, Level::Any, Some(Duration::from_millis(200)))).unwrap();
+        cluster.cluster.kill(leader).unwrap();
         for node in others.iter() {
-            rig.cluster.start(*node).unwrap();
+            cluster.cluster.start(*node).unwrap();
         }
         for node in &others {
-            rig.runtime.block_on(rig.cluster.wait_ready(*node, PATIENCE)).unwrap();
+            cluster.runtime.block_on(cluster.cluster.wait_ready(*node, PATIENCE)).unwrap();
         }
-        let next = rig.await_leader(GROUP, Some(leader));
+        let next = cluster.await_leader(GROUP, Some(leader));
         println!("{leader} said {:?}; {next} leads", done.answer.status);
-        let settled = rig.block_on(rig.client.settle(TxnId::from(&moving), None)).status;
+        let settled = cluster.block_on(cluster.client.settle(TxnId::from(&moving), None)).status;
         sent.push((moving, settled));
-        rig.start_node(leader);
+        cluster.start_node(leader);
         (done.answer.status == Status::Accepted).then_some(settled)
     });
     assert_eq!(lost, Some(Status::Rejected(Reason::Cancelled)), "accepted, and gone with its leader");
-    rig.verify(&sent);
+    cluster.verify(&sent);
 }
 
 #[test]
 fn level_any_says_beforehand_what_it_does_and_is_not_to_be_had_over_groups() {
-    let rig = Rig::by_range("level_any_says_beforehand_what_it_does_and_is_not_to_be_had_over_groups");
-    let done = rig.cli(&["transfer", "1", "2", "1", "--id", "a1", "--level", "ANY", "--output", "json"]);
+    let cluster = Rig::by_range("level_any_says_beforehand_what_it_does_and_is_not_to_be_had_over_groups");
+    let done = cluster.cli(&["transfer", "1", "2", "1", "--id", "a1", "--level", "ANY", "--output", "json"]);
     assert_eq!(done.status.code(), Some(0), "{done:?}");
     assert!(text(&done.stdout).contains("\"outcome\":\"accepted\""), "{done:?}");
     let warned = text(&done.stderr);
     assert!(warned.contains("a failover may lose it") && warned.contains("drachma txn show --id"), "{warned}");
-    let over = rig.cli(&["transfer", "1", "3001", "1", "--level", "eventual"]);
+    let over = cluster.cli(&["transfer", "1", "3001", "1", "--level", "eventual"]);
     assert_eq!(over.status.code(), Some(2), "{over:?}");
     assert!(text(&over.stderr).contains("within one group"), "{over:?}");
-    let refused = rig.block_on(rig.client.session().transfer(transfer(9, 1, 3001, 1), Level::Any, None));
+    let refused = cluster.block_on(cluster.client.session().transfer(transfer(9, 1, 3001, 1), Level::Any, None));
     assert_eq!(refused.err(), Some(LevelError::SeveralGroups));
-    let settled = rig.cli(&["txn", "cancel", "--id", "a1", "--account", "1"]);
+    let settled = cluster.cli(&["txn", "cancel", "--id", "a1", "--account", "1"]);
     assert!(text(&settled.stdout).contains("committed"), "{settled:?}");
 }
 
 #[test]
 fn level_all_with_a_replica_down_is_committed_and_not_met() {
-    let mut rig = Rig::by_range("level_all_with_a_replica_down_is_committed_and_not_met");
+    let mut cluster = Rig::by_range("level_all_with_a_replica_down_is_committed_and_not_met");
     let short = Duration::from_secs(3);
-    let all = |rig: &Rig, arguments: &[&str], timeout: Duration| {
+    let all = |cluster: &Rig, arguments: &[&str], timeout: Duration| {
         let timeout = format!("{}s", timeout.as_secs());
-        let done = rig.cli(&[arguments, &["--level", "all", "--output", "json", "--timeout", &timeout]].concat());
+        let done = cluster.cli(&[arguments, &["--level", "all", "--output", "json", "--timeout", &timeout]].concat());
         (done.status.code(), text(&done.stdout))
     };
     for (credit, id) in [("2", "b1"), ("3001", "b2")] {
-        let (code, out) = all(&rig, &["transfer", "1", credit, "1", "--id", id], time_limit(short));
+        let (code, out) = all(&cluster, &["transfer", "1", credit, "1", "--id", id], time_limit(short));
         assert_eq!(code, Some(0), "{out}");
         assert!(out.contains("\"outcome\":\"committed\"") && out.contains("\"level_met\":true"), "{out}");
     }
-    let (code, out) = all(&rig, &["balance", "1"], time_limit(short));
+    let (code, out) = all(&cluster, &["balance", "1"], time_limit(short));
     assert_eq!((code, out.contains("\"balance\":\"8\"")), (Some(0), true), "{out}");
-    let (_, others) = followers(&mut rig);
-    rig.cluster.kill(others[0]).unwrap();
+    let (_, others) = followers(&mut cluster);
+    cluster.cluster.kill(others[0]).unwrap();
     for (credit, id) in [("2", "b3"), ("3001", "b4")] {
-        let (code, out) = all(&rig, &["transfer", "1", credit, "1", "--id", id], short);
+        let (code, out) = all(&cluster, &["transfer", "1", credit, "1", "--id", id], short);
         assert_eq!(code, Some(3), "{out}");
         assert!(out.contains("\"outcome\":\"committed\"") && out.contains("\"level_met\":false"), "{out}");
     }
-    let (code, out) = all(&rig, &["balance", "1"], short);
+    let (code, out) = all(&cluster, &["balance", "1"], short);
     assert_eq!((code, out.contains("\"balance\":\"6\"")), (Some(3), true), "{out}");
-    rig.start_node(others[0]);
-    let (code, out) = all(&rig, &["balance", "1"], time_limit(short));
+    cluster.start_node(others[0]);
+    let (code, out) = all(&cluster, &["balance", "1"], time_limit(short));
     assert_eq!(code, Some(0), "{out}");
 }
 
 #[test]
 fn a_session_that_reads_through_a_follower_that_lags_waits_or_moves_on() {
-    let mut rig = Rig::by_range("a_session_that_reads_through_a_follower_that_lags_waits_or_moves_on");
+    let mut cluster = Rig::by_range("a_session_that_reads_through_a_follower_that_lags_waits_or_moves_on");
     let mut sent = Vec::new();
-    let (_, others) = followers(&mut rig);
+    let (_, others) = followers(&mut cluster);
     let slow = others[0];
-    let reader = near(&rig, slow).session();
-    let balance = |rig: &Rig, level| {
-        let (account, read) = rig.block_on(reader.read(AccountId(2), level, None)).unwrap();
+    let reader = near(&cluster, slow).session();
+    let balance = |cluster: &Rig, level| {
+        let (account, read) = cluster.block_on(reader.read(AccountId(2), level, None)).unwrap();
         (account.unwrap().balance().magnitude, read)
     };
-    let pay = |rig: &mut Rig, sent: &mut Vec<_>, credit| {
+    let pay = |cluster: &mut Rig, sent: &mut Vec<_>, credit| {
         // Each from a different account, so that none runs out of money.
-        let moving = transfer(rig.rng.next_u128(), 100 + sent.len() as u128, credit, 1);
-        let done = rig.block_on(reader.transfer(moving, Level::Session, None)).unwrap();
+        let moving = transfer(cluster.rng.next_u128(), 100 + sent.len() as u128, credit, 1);
+        let done = cluster.block_on(reader.transfer(moving, Level::Session, None)).unwrap();
         assert!(done.level_met && done.answer.status == Status::Committed, "{done:?}");
         sent.push((moving, done.answer.status));
     };
-    pay(&mut rig, &mut sent, 2);
-    assert_eq!(balance(&rig, Level::Session).0, 11);
+    pay(&mut cluster, &mut sent, 2);
+    assert_eq!(balance(&cluster, Level::Session).0, 11);
     // It is paused, so the next node is asked.
-    let process = rig.process(slow);
+    let process = cluster.process(slow);
     kill_process(process, Signal::STOP).unwrap();
-    pay(&mut rig, &mut sent, 2);
-    assert_eq!(balance(&rig, Level::Session).0, 12);
+    pay(&mut cluster, &mut sent, 2);
+    assert_eq!(balance(&cluster, Level::Session).0, 12);
     // It has resumed but lacks entries: it waits until it has them, or says so.
     for round in 0..20 {
-        pay(&mut rig, &mut sent, 2);
+        pay(&mut cluster, &mut sent, 2);
         if round == 0 {
             kill_process(process, Signal::CONT).unwrap();
         }
-        let (found, read) = balance(&rig, Level::Session);
+        let (found, read) = balance(&cluster, Level::Session);
         assert_eq!(found, 13 + round, "{read:?}");
         assert!(read.slots[&GROUP] > Slot(0));
     }
-    // A transfer across groups is visible in both, from any replica (hazard S18).
-    let other = rig.members(GroupId(2));
+    // A transfer across groups is visible in both, from any replica.
+    let other = cluster.members(GroupId(2));
     for round in 0..20 {
-        let moving = transfer(rig.rng.next_u128(), 200 + round as u128, 3002, 1);
-        let done = rig.block_on(reader.transfer(moving, Level::Session, None)).unwrap();
+        let moving = transfer(cluster.rng.next_u128(), 200 + round as u128, 3002, 1);
+        let done = cluster.block_on(reader.transfer(moving, Level::Session, None)).unwrap();
         sent.push((moving, done.answer.status));
         let token: SessionToken = reader.token().to_string().parse().unwrap();
         let node = other[round % other.len()];
-        let resumed = near(&rig, node).resume(token).unwrap();
-        let read = rig.block_on(resumed.read(AccountId(3002), Level::Session, None)).unwrap();
+        let resumed = near(&cluster, node).resume(token).unwrap();
+        let read = cluster.block_on(resumed.read(AccountId(3002), Level::Session, None)).unwrap();
         assert_eq!(read.0.unwrap().balance().magnitude, 11 + round as u128, "through {node}");
     }
-    rig.verify(&sent);
+    cluster.verify(&sent);
 }
 
 #[test]
 fn a_follower_that_was_cut_off_for_three_seconds_says_at_least_three_seconds() {
-    let mut rig = Rig::by_range("a_follower_that_was_cut_off_for_three_seconds_says_at_least_three_seconds");
-    let (leader, others) = followers(&mut rig);
+    let mut cluster = Rig::by_range("a_follower_that_was_cut_off_for_three_seconds_says_at_least_three_seconds");
+    let (leader, others) = followers(&mut cluster);
     let alone = others[0];
     let other = others[1];
-    let reader = near(&rig, alone).session();
-    let read = |rig: &Rig| rig.block_on(reader.read(AccountId(5), Level::Any, Some(PATIENCE))).unwrap();
-    let is_fresh = || read(&rig).1.age.is_some_and(|age| age < Duration::from_secs(2));
+    let reader = near(&cluster, alone).session();
+    let read = |cluster: &Rig| cluster.block_on(reader.read(AccountId(5), Level::Any, Some(PATIENCE))).unwrap();
+    let is_fresh = || read(&cluster).1.age.is_some_and(|age| age < Duration::from_secs(2));
     until("the follower has heard from the new leader", is_fresh);
-    let processes = [leader, other].map(|node| rig.process(node));
+    let processes = [leader, other].map(|node| cluster.process(node));
     for process in processes.iter() {
         kill_process(*process, Signal::STOP).unwrap();
     }
@@ -176,7 +176,7 @@ fn a_follower_that_was_cut_off_for_three_seconds_says_at_least_three_seconds() {
     // The test needs the node to be disconnected for this long.
     std::thread::sleep(Duration::from_secs(3));
     let least = cut.elapsed();
-    let (account, old) = read(&rig);
+    let (account, old) = read(&cluster);
     for process in processes.iter() {
         kill_process(*process, Signal::CONT).unwrap();
     }
@@ -189,26 +189,26 @@ fn a_follower_that_was_cut_off_for_three_seconds_says_at_least_three_seconds() {
 
 #[test]
 fn a_session_is_kept_in_a_file_and_is_its_own_clusters() {
-    let rig = Rig::by_range("a_session_is_kept_in_a_file_and_is_its_own_clusters");
-    let file = rig.cluster.data().join("session");
+    let cluster = Rig::by_range("a_session_is_kept_in_a_file_and_is_its_own_clusters");
+    let file = cluster.cluster.data().join("session");
     let path = file.display().to_string();
-    let paid = rig.cli(&["transfer", "1", "3001", "4", "--session", &path]);
+    let paid = cluster.cli(&["transfer", "1", "3001", "4", "--session", &path]);
     assert_eq!(paid.status.code(), Some(0), "{paid:?}");
     for (account, balance) in [("1", "6"), ("3001", "14")] {
-        let read = rig.cli(&["balance", account, "--session", &path]);
+        let read = cluster.cli(&["balance", account, "--session", &path]);
         assert_eq!((read.status.code(), text(&read.stdout).trim()), (Some(0), balance), "{read:?}");
     }
-    let put = rig.cli(&["kv", "put", "a/1", "x", "--session", &path]);
+    let put = cluster.cli(&["kv", "put", "a/1", "x", "--session", &path]);
     assert_eq!(put.status.code(), Some(0), "{put:?}");
-    let got = rig.cli(&["kv", "get", "a/1", "--session", &path, "--level", "ryw"]);
+    let got = cluster.cli(&["kv", "get", "a/1", "--session", &path, "--level", "ryw"]);
     assert_eq!(text(&got.stdout).trim(), "x", "{got:?}");
     let token: SessionToken = std::fs::read_to_string(&file).unwrap().trim().parse().unwrap();
-    assert_eq!(token.cluster(), rig.cluster.settings().cluster_id());
+    assert_eq!(token.cluster(), cluster.cluster.settings().cluster_id());
     let mut other = SessionToken::new(ClusterId(7));
     other.see(GROUP, Slot(1));
     for (content, says) in [(other.to_string(), "another cluster"), ("hello".to_owned(), "no session token")] {
         std::fs::write(&file, &content).unwrap();
-        let refused = rig.cli(&["balance", "1", "--session", &path]);
+        let refused = cluster.cli(&["balance", "1", "--session", &path]);
         assert_eq!(refused.status.code(), Some(2), "{refused:?}");
         assert!(text(&refused.stderr).contains(says), "{refused:?}");
         assert_eq!(std::fs::read_to_string(&file).unwrap(), content, "it is left as it was");

@@ -23,8 +23,12 @@ const N2: NodeId = NodeId(2);
 const N3: NodeId = NodeId(3);
 
 /// Replaces the faults of a node's links.
-fn inject(rig: &Rig, node: NodeId, links: impl IntoIterator<Item = LinkFaults>) {
-    rig.ask(node, 0, OperatorCall::Faults(FaultsCall { links: links.into_iter().collect(), ..FaultsCall::default() }));
+fn inject(cluster: &Rig, node: NodeId, links: impl IntoIterator<Item = LinkFaults>) {
+    cluster.ask(
+        node,
+        0,
+        OperatorCall::Faults(FaultsCall { links: links.into_iter().collect(), ..FaultsCall::default() }),
+    );
 }
 
 /// All frames are lost, and no connection shows it.
@@ -34,26 +38,26 @@ fn silent(to: NodeId) -> LinkFaults {
 
 #[test]
 fn transfers_and_moves_go_around_a_broken_link_between_leaders() {
-    let mut rig = Rig::start("relays", &(configuration(6, &[&[1, 2, 3], &[4, 5, 6]]) + CHAOS));
+    let mut cluster = Rig::start("relays", &(configuration(6, &[&[1, 2, 3], &[4, 5, 6]]) + CHAOS));
     for (round, (is_there_broken, is_back_broken)) in (1..).zip([(true, false), (false, true), (true, true)]) {
-        let first = rig.leader(1);
-        let second = rig.leader(2);
-        inject(&rig, first, is_there_broken.then(|| silent(second)));
-        inject(&rig, second, is_back_broken.then(|| silent(first)));
-        rig.assert_serves(round);
+        let first = cluster.leader(1);
+        let second = cluster.leader(2);
+        inject(&cluster, first, is_there_broken.then(|| silent(second)));
+        inject(&cluster, second, is_back_broken.then(|| silent(first)));
+        cluster.assert_serves(round);
     }
     // The placer's calls take no relay, so it must be at neither end of the broken link.
-    let voters = rig.cluster.settings().cluster_map().placement_group().unwrap().voters.clone();
-    let ends = [rig.leader(1), rig.leader(2)];
+    let voters = cluster.cluster.settings().cluster_map().placement_group().unwrap().voters.clone();
+    let ends = [cluster.leader(1), cluster.leader(2)];
     let placer = voters.iter().find(|node| !ends.contains(node)).unwrap().to_string();
-    until("the placer has moved", || rig.cli(&["leader", "move", "g0", &placer]).status.success());
-    let moved = rig.cli(&["shard", "move", "s0", "g2", "--timeout", "30s"]);
+    until("the placer has moved", || cluster.cli(&["leader", "move", "g0", &placer]).status.success());
+    let moved = cluster.cli(&["shard", "move", "s0", "g2", "--timeout", "30s"]);
     assert!(moved.status.success(), "{moved:?}");
-    for node in rig.nodes() {
-        inject(&rig, node, []);
+    for node in cluster.nodes() {
+        inject(&cluster, node, []);
     }
-    rig.assert_serves(4);
-    rig.settled();
+    cluster.assert_serves(4);
+    cluster.settled();
 }
 
 fn ask_for_tunnel(mut line: Line, node: NodeId) -> Line {
@@ -63,32 +67,33 @@ fn ask_for_tunnel(mut line: Line, node: NodeId) -> Line {
 
 #[test]
 fn a_tunnel_needs_a_certificate_and_leads_only_to_another_node() {
-    let mut rig = Rig::start("tunnels", &(configuration(3, &[&[1, 2, 3], &[1, 2, 3]]) + "[tls]\nmode = \"both\"\n"));
-    rig.add_users(&["gone --role reader"]);
-    let mut plain = Line::open(&rig.address(N1));
+    let mut cluster =
+        Rig::start("tunnels", &(configuration(3, &[&[1, 2, 3], &[1, 2, 3]]) + "[tls]\nmode = \"both\"\n"));
+    cluster.add_users(&["gone --role reader"]);
+    let mut plain = Line::open(&cluster.address(N1));
     plain.hello();
     assert_eq!(ask_for_tunnel(plain, N2).refusal(), Refusal::Stranger);
-    rig.cluster.kill(N3).unwrap();
+    cluster.cluster.kill(N3).unwrap();
     for node in [N1, N3, NodeId(9)] {
-        assert_eq!(ask_for_tunnel(rig.caller(N1), node).refusal(), Refusal::Unreachable, "{node}");
+        assert_eq!(ask_for_tunnel(cluster.caller(N1), node).refusal(), Refusal::Unreachable, "{node}");
     }
-    let mut used = rig.caller(N1);
+    let mut used = cluster.caller(N1);
     used.answer(0, Call::Map(MapCall::default()));
     assert_eq!(ask_for_tunnel(used, N2).refusal(), Refusal::Malformed);
 
-    let mut tunnel = ask_for_tunnel(rig.caller_as("gone", N1), N2);
+    let mut tunnel = ask_for_tunnel(cluster.caller_as("gone", N1), N2);
     assert!(matches!(tunnel.hear(), Heard::Tunnel));
     // Without a certificate inside, so that only n1 knows the user.
     tunnel.hello();
-    let apply = rig.edited_access(|text| text.replace("gone", "other"));
-    let applied = rig.spawn(&format!("{apply} --timeout 10s")).wait_with_output().unwrap();
+    let apply = cluster.edited_access(|text| text.replace("gone", "other"));
+    let applied = cluster.spawn(&format!("{apply} --timeout 10s")).wait_with_output().unwrap();
     assert!(String::from_utf8_lossy(&applied.stderr).contains("n3: no response"), "{applied:?}");
     assert!(matches!(tunnel.hear(), Heard::Closed), "a removed user loses the tunnel");
 }
 
 /// A network of its own, in which one port is forwarded to the cluster. The test runs there a second time.
 struct Outside {
-    /// The rig's directory.
+    /// The test cluster's directory.
     directory: PathBuf,
     /// The port. It is n1's address, although it leads elsewhere.
     endpoint: String,
@@ -99,8 +104,9 @@ struct Outside {
 impl Outside {
     const VARIABLE: &str = "DRACHMA_TEST_OUTSIDE";
 
-    /// Runs `test` outside, with the port forwarded to these nodes in turn. Returns false if the system does not allow that.
-    fn run(rig: &Rig, test: &str, user: &str, nodes: &[NodeId]) -> bool {
+    /// Runs `test` outside, with the port forwarded to these nodes in turn. Returns false if the system does not allow
+    /// that.
+    fn run(cluster: &Rig, test: &str, user: &str, nodes: &[NodeId]) -> bool {
         let unshare = || {
             let mut command = Command::new("unshare");
             command.args(["-rn", "sh", "-c", "ip link set lo up && exec \"$@\"", "sh"]);
@@ -110,15 +116,16 @@ impl Outside {
             skip("it needs `unshare`, `ip`, and the right to create a network namespace");
             return false;
         }
-        let told = format!("{}\n{}\n{}", rig.scratch.0.display(), rig.address(N1), rig.identity(user).display());
+        let reported =
+            format!("{}\n{}\n{}", cluster.scratch.0.display(), cluster.address(N1), cluster.identity(user).display());
         let mut again = unshare();
         again
             .arg(std::env::current_exe().unwrap())
             .args(["--exact", &format!("links::{test}")])
-            .env(Self::VARIABLE, told);
-        let output = rig.block_on(async {
-            let listener = UnixListener::bind(rig.scratch.0.join("port")).unwrap();
-            let addresses: Vec<String> = nodes.iter().map(|node| rig.address(*node)).collect();
+            .env(Self::VARIABLE, reported);
+        let output = cluster.block_on(async {
+            let listener = UnixListener::bind(cluster.scratch.0.join("port")).unwrap();
+            let addresses: Vec<String> = nodes.iter().map(|node| cluster.address(*node)).collect();
             tokio::spawn(async move {
                 for address in addresses.iter().cycle() {
                     let (mut client, _) = listener.accept().await.unwrap();
@@ -129,15 +136,15 @@ impl Outside {
             });
             tokio::process::Command::from(again).output().await.unwrap()
         });
-        let said = String::from_utf8_lossy(&output.stdout);
-        assert!(output.status.success() && said.contains("1 passed"), "{said}");
+        let printed = String::from_utf8_lossy(&output.stdout);
+        assert!(output.status.success() && printed.contains("1 passed"), "{printed}");
         true
     }
 
     /// Opens the port, if this is the second run.
     fn here() -> Option<Outside> {
-        let told = std::env::var(Self::VARIABLE).ok()?;
-        let [directory, endpoint, identity] = told.lines().collect::<Vec<_>>()[..] else { panic!("{told}") };
+        let reported = std::env::var(Self::VARIABLE).ok()?;
+        let [directory, endpoint, identity] = reported.lines().collect::<Vec<_>>()[..] else { panic!("{reported}") };
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let listener = runtime.block_on(TcpListener::bind(endpoint)).unwrap();
         let port = Path::new(directory).join("port");
@@ -163,12 +170,12 @@ impl Outside {
 #[test]
 fn a_client_with_one_forwarded_port_is_served() {
     let Some(outside) = Outside::here() else {
-        let mut rig = Rig::start("forwarded", &(configuration(4, &[&[1, 2, 3], &[1, 2, 3]]) + TLS));
-        rig.add_users(&["payments --role poster --ledgers 1 --names all"]);
+        let mut cluster = Rig::start("forwarded", &(configuration(4, &[&[1, 2, 3], &[1, 2, 3]]) + TLS));
+        cluster.add_users(&["payments --role poster --ledgers 1 --names all"]);
         // n4 has no replica, so every request takes a tunnel.
-        if Outside::run(&rig, "a_client_with_one_forwarded_port_is_served", "payments", &[NodeId(4)]) {
-            assert!(rig.count(NodeId(4), "tunnel_bytes") > 100_000);
-            rig.assert_unharmed();
+        if Outside::run(&cluster, "a_client_with_one_forwarded_port_is_served", "payments", &[NodeId(4)]) {
+            assert!(cluster.count(NodeId(4), "tunnel_bytes") > 100_000);
+            cluster.assert_unharmed();
         }
         return;
     };
@@ -189,8 +196,8 @@ fn a_client_with_one_forwarded_port_is_served() {
 #[test]
 fn an_operator_behind_a_load_balancer_reaches_every_node() {
     let Some(outside) = Outside::here() else {
-        let rig = Rig::secure("balanced", &[]);
-        Outside::run(&rig, "an_operator_behind_a_load_balancer_reaches_every_node", "owner", &[N1, N2, N3]);
+        let cluster = Rig::secure("balanced", &[]);
+        Outside::run(&cluster, "an_operator_behind_a_load_balancer_reaches_every_node", "owner", &[N1, N2, N3]);
         return;
     };
     for line in ["transfer 1 1001 1 --id 1", "leader move g1 n3", "leader move g1 n2", "node ping"] {
@@ -201,21 +208,23 @@ fn an_operator_behind_a_load_balancer_reaches_every_node() {
 #[test]
 fn a_node_that_only_the_others_reach_is_not_called_down() {
     let Some(outside) = Outside::here() else {
-        let rig = Rig::start("unreachable", &(configuration(4, &[&[1, 2, 3], &[1, 2, 3]]) + TLS + CHAOS));
+        let cluster = Rig::start("unreachable", &(configuration(4, &[&[1, 2, 3], &[1, 2, 3]]) + TLS + CHAOS));
         // Only n1 and n2 can tell, by following n3.
         for group in ["g1", "g2"] {
-            until("the leader moves", || rig.cli(&["leader", "move", group, "n3"]).status.success());
+            until("the leader moves", || cluster.cli(&["leader", "move", group, "n3"]).status.success());
         }
-        inject(&rig, NodeId(4), [LinkFaults { to: N3, cut: true, ..LinkFaults::default() }]);
-        Outside::run(&rig, "a_node_that_only_the_others_reach_is_not_called_down", "owner", &[NodeId(4)]);
+        inject(&cluster, NodeId(4), [LinkFaults { to: N3, cut: true, ..LinkFaults::default() }]);
+        Outside::run(&cluster, "a_node_that_only_the_others_reach_is_not_called_down", "owner", &[NodeId(4)]);
         return;
     };
     let check = |line: &str| {
         until(line, || {
-            let (_, said) = outside.cli(line);
-            let rows = || said.lines().filter(|row| row.contains("n3"));
+            let (_, output) = outside.cli(line);
+            let rows = || output.lines().filter(|row| row.contains("n3"));
             rows().any(|row| row.contains("unreachable from here")) && !rows().any(|row| row.contains("down"))
         });
     };
-    ["status", "group member list", "node ping", "node list", "cluster health"].into_iter().for_each(check);
+    for line in ["status", "group member list", "node ping", "node list", "cluster health"] {
+        check(line);
+    }
 }

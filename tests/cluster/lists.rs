@@ -8,9 +8,9 @@ use crate::support::raw::with_code;
 use crate::support::{PATIENCE, Rig, transfer};
 
 /// A page of a list: one column, and the cursor.
-fn page(rig: &Rig, line: &str, column: &str) -> (Vec<String>, Option<String>) {
-    let said = rig.says(0, &format!("{line} --output json"));
-    let rows: Vec<Value> = said.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
+fn page(cluster: &Rig, line: &str, column: &str) -> (Vec<String>, Option<String>) {
+    let output = cluster.says(0, &format!("{line} --output json"));
+    let rows: Vec<Value> = output.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
     // A statement is one object.
     let items = rows.first().and_then(|row| row["data"].as_array()).unwrap_or(&rows);
     let text = |row: &Value, column: &str| row[column].as_str().map(str::to_owned);
@@ -19,13 +19,13 @@ fn page(rig: &Rig, line: &str, column: &str) -> (Vec<String>, Option<String>) {
 
 /// Checks that the pages of a list together are the list, which has `count` rows.
 #[track_caller]
-fn check_pages(rig: &Rig, line: &str, column: &str, count: usize) {
-    let (all, none) = page(rig, &format!("{line} --limit 100000"), column);
+fn check_pages(cluster: &Rig, line: &str, column: &str, count: usize) {
+    let (all, none) = page(cluster, &format!("{line} --limit 100000"), column);
     assert_eq!((all.len(), none), (count, None), "{line}");
     let line = format!("{line} --limit {}", count / 3 + 1);
-    let (mut found, mut next) = page(rig, &line, column);
+    let (mut found, mut next) = page(cluster, &line, column);
     while let Some(cursor) = next {
-        let (rows, after) = page(rig, &format!("{line} --from {cursor}"), column);
+        let (rows, after) = page(cluster, &format!("{line} --from {cursor}"), column);
         found.extend(rows);
         next = after;
     }
@@ -34,27 +34,27 @@ fn check_pages(rig: &Rig, line: &str, column: &str, count: usize) {
 
 #[test]
 fn every_list_has_a_cursor_and_conditions_combine() {
-    let rig = Rig::by_range("every_list_has_a_cursor_and_conditions_combine");
+    let cluster = Rig::by_range("every_list_has_a_cursor_and_conditions_combine");
     // Twice 600 transfers of one moment, more than one request returns, from two groups to a third.
     for first in [1, 3001] {
         let marked = |id| Transfer { code: 9, user_data_32: 1 + id as u32 % 2, ..transfer(id, id, 6001, 1) };
         let operations = (first..first + 600).map(marked).map(Operation::Transfer).collect();
         let transaction = Transaction::new(TransferId(10_000), Vec::new(), operations);
-        assert_eq!(rig.block_on(rig.client.transact(&transaction, Some(PATIENCE))).status, Status::Committed);
+        assert_eq!(cluster.block_on(cluster.client.transact(&transaction, Some(PATIENCE))).status, Status::Committed);
     }
     for (filter, count) in [
         (with_code(9), 1200),
         (Filter { user_data_32: 2, ledger: Some(1), ..with_code(9) }, 600),
         (Filter { ledger: Some(2), ..with_code(9) }, 0),
     ] {
-        assert_eq!(rig.count_posted(filter), count, "{filter:?}");
+        assert_eq!(cluster.count_posted(filter), count, "{filter:?}");
     }
     let filter = Filter { account: Some(AccountId(6001)), user_data_32: 1, ..Filter::default() };
-    assert_eq!(rig.pages_of(ListOf::Matching(filter)).iter().map(|page| page.rows.len()).sum::<usize>(), 600);
+    assert_eq!(cluster.pages_of(ListOf::Matching(filter)).iter().map(|page| page.rows.len()).sum::<usize>(), 600);
 
-    rig.says(0, "ledger define one --number 1 --scale 0");
+    cluster.says(0, "ledger define one --number 1 --scale 0");
     for number in 1..=5 {
-        rig.says(0, &format!("pay ~9000 ~2 1 --ledger one --hold forever --name hold-{number}"));
+        cluster.says(0, &format!("pay ~9000 ~2 1 --ledger one --hold forever --name hold-{number}"));
     }
     let statement = "account statement ~6001 --ledger one";
     for (line, column, count) in [
@@ -63,20 +63,20 @@ fn every_list_has_a_cursor_and_conditions_combine() {
         ("account holds ~9000 --ledger one", "transaction", 5),
         ("txn list --ledger one --account ~2", "id", 5),
     ] {
-        check_pages(&rig, line, column, count);
+        check_pages(&cluster, line, column, count);
     }
     assert_eq!(
-        page(&rig, "account list --ledger one --limit 2 --from ~3000", "name"),
+        page(&cluster, "account list --ledger one --limit 2 --from ~3000", "name"),
         (vec!["~3001".into(), "~3002".into()], Some("~3002".into()))
     );
 
-    let (first, cursor) = page(&rig, &format!("{statement} --limit 100"), "balance");
+    let (first, cursor) = page(&cluster, &format!("{statement} --limit 100"), "balance");
     let cursor = cursor.unwrap();
-    rig.says(0, "account move 6001 g1");
-    let (rest, _) = page(&rig, &format!("{statement} --limit 2000 --from {cursor}"), "balance");
-    assert_eq!([first, rest].concat(), page(&rig, &format!("{statement} --limit 2000"), "balance").0);
-    rig.expect(2, &format!("account statement ~1 --ledger one --from {cursor}"), "cursor");
+    cluster.says(0, "account move 6001 g1");
+    let (rest, _) = page(&cluster, &format!("{statement} --limit 2000 --from {cursor}"), "balance");
+    assert_eq!([first, rest].concat(), page(&cluster, &format!("{statement} --limit 2000"), "balance").0);
+    cluster.expect(2, &format!("account statement ~1 --ledger one --from {cursor}"), "cursor");
     for list in ["statement", "holds"] {
-        rig.expect(2, &format!("account {list} ~2 --ledger one --from ?"), "--from is not a cursor of this list");
+        cluster.expect(2, &format!("account {list} ~2 --ledger one --from ?"), "--from is not a cursor of this list");
     }
 }

@@ -1,4 +1,5 @@
-//! Clusters of real processes over real TCP and disks, which are killed, paused, restarted and tampered with under load.
+//! Clusters of real processes over real TCP and disks, which are killed, paused, restarted and tampered with under
+//! load.
 //!
 //! `cargo test` leaves this target out, and `./check.sh clusters` runs it. See `docs/internals/testing.md`.
 

@@ -18,118 +18,122 @@ pub(crate) fn copy_all(from: &Path, to: &Path) {
 
 /// Copies the data directory of a node, which is stopped meanwhile. A kill could tear its last write, and a torn log
 /// does not count as an old copy.
-fn keep_copy(rig: &mut Rig, node: NodeId) -> PathBuf {
-    let directory = data::directory(rig.cluster.data(), node);
+fn keep_copy(cluster: &mut Rig, node: NodeId) -> PathBuf {
+    let directory = data::directory(cluster.cluster.data(), node);
     let copy = directory.with_extension("copy");
-    rig.cluster.stop(&[node]).unwrap();
+    cluster.cluster.stop(&[node]).unwrap();
     copy_all(&directory, &copy);
-    rig.start_node(node);
+    cluster.start_node(node);
     copy
 }
 
 /// Replaces the data directory of a node that is down by the copy.
-pub(crate) fn put_back(rig: &Rig, node: NodeId, copy: &Path) {
-    let directory = data::directory(rig.cluster.data(), node);
+pub(crate) fn put_back(cluster: &Rig, node: NodeId, copy: &Path) {
+    let directory = data::directory(cluster.cluster.data(), node);
     std::fs::remove_dir_all(&directory).unwrap();
     std::fs::rename(copy, &directory).unwrap();
 }
 
 /// Whether the log of a node has an event.
-fn has_told(rig: &Rig, node: NodeId, event: &str) -> bool {
-    crate::support::read_log(rig.cluster.data(), node).contains(&format!("event=\"{event}\""))
+fn has_told(cluster: &Rig, node: NodeId, event: &str) -> bool {
+    crate::support::read_log(cluster.cluster.data(), node).contains(&format!("event=\"{event}\""))
 }
 
-fn replace_disk(rig: &Rig, node: NodeId) {
+fn replace_disk(cluster: &Rig, node: NodeId) {
     let output =
-        rig.cli(&["group", "member", "replace-disk", &node.to_string(), "--timeout", "60s", "--output", "json"]);
-    let said = text(&output.stdout) + &text(&output.stderr);
-    assert_eq!(output.status.code(), Some(0), "{said}");
-    assert!(said.contains(r#""state":"admitted""#), "{said}");
-    println!("{said}");
+        cluster.cli(&["group", "member", "replace-disk", &node.to_string(), "--timeout", "60s", "--output", "json"]);
+    let printed = text(&output.stdout) + &text(&output.stderr);
+    assert_eq!(output.status.code(), Some(0), "{printed}");
+    assert!(printed.contains(r#""state":"admitted""#), "{printed}");
+    println!("{printed}");
 }
 
 /// A node is restored from an old copy of its disk while the leader is down. The third replica must not elect a leader
 /// with it: everything acknowledged by the first two would be lost.
 #[test]
 fn an_old_copy_of_a_disk_elects_nobody() {
-    let mut rig = Rig::by_range("an_old_copy_of_a_disk_elects_nobody");
+    let mut cluster = Rig::by_range("an_old_copy_of_a_disk_elects_nobody");
     let group = GroupId(1);
-    let leader = rig.await_leader(group, None);
-    let [node, other] = *rig.members(group).into_iter().filter(|node| *node != leader).collect::<Vec<_>>() else {
+    let leader = cluster.await_leader(group, None);
+    let [node, other] = *cluster.members(group).into_iter().filter(|node| *node != leader).collect::<Vec<_>>() else {
         panic!("a group of three")
     };
-    let copy = keep_copy(&mut rig, node);
-    let load = Load::start(&mut rig, Plan::default());
-    // Two replicas can commit without the third, so only these events show that `other` knows what `node` has acknowledged.
-    let copied = rig.replica(node, 1).length;
+    let copy = keep_copy(&mut cluster, node);
+    let load = Load::start(&mut cluster, Plan::default());
+    // Two replicas can commit without the third, so only these events show that `other` knows what `node` has
+    // acknowledged.
+    let copied = cluster.replica(node, 1).length;
     until("the node has acknowledged more than the copy has", || {
-        let chosen = rig.replica(other, 1).chosen;
-        let followers =
-            rig.block_on(rig.client.leader(group, crate::support::PATIENCE)).map(|(_, status)| status.followers);
+        let chosen = cluster.replica(other, 1).chosen;
+        let followers = cluster
+            .block_on(cluster.client.leader(group, crate::support::PATIENCE))
+            .map(|(_, status)| status.followers);
         followers.iter().flatten().any(|follower| follower.node == node && chosen.0 > copied.0 + follower.lag)
     });
-    let length = rig.members(group).into_iter().map(|member| rig.replica(member, 1).length).max();
-    until("a later heartbeat has told the third replica", || rig.replica(other, 1).announced > length);
-    rig.cluster.kill(node).unwrap();
-    rig.cluster.kill(leader).unwrap();
-    put_back(&rig, node, &copy);
-    rig.cluster.start(node).unwrap();
-    rig.until("the old copy is noticed", || has_told(&rig, node, "old_disk") || has_told(&rig, other, "old_disk"));
-    rig.start_node(leader);
+    let length = cluster.members(group).into_iter().map(|member| cluster.replica(member, 1).length).max();
+    until("a later heartbeat has told the third replica", || cluster.replica(other, 1).announced > length);
+    cluster.cluster.kill(node).unwrap();
+    cluster.cluster.kill(leader).unwrap();
+    put_back(&cluster, node, &copy);
+    cluster.cluster.start(node).unwrap();
+    cluster.until("the old copy is noticed", || {
+        has_told(&cluster, node, "old_disk") || has_told(&cluster, other, "old_disk")
+    });
+    cluster.start_node(leader);
     load.wait_committed(50);
     let sent = outcomes(&load.stop());
-    rig.verify(&sent);
+    cluster.verify(&sent);
 }
 
 /// The same while the leader continues. The node lacks entries, requests them under load, and must not count as caught
 /// up before its group has checked what its disk had. It becomes a member again when an operator says so.
 #[test]
 fn an_old_copy_of_a_disk_is_noticed_by_a_leader_that_goes_on() {
-    let mut rig = Rig::by_range("an_old_copy_of_a_disk_is_noticed_by_a_leader_that_goes_on");
+    let mut cluster = Rig::by_range("an_old_copy_of_a_disk_is_noticed_by_a_leader_that_goes_on");
     let group = GroupId(1);
-    let load = Load::start(&mut rig, Plan::default());
+    let load = Load::start(&mut cluster, Plan::default());
     load.wait_committed(50);
-    let leader = rig.await_leader(group, None);
-    let node = rig.members(group).into_iter().find(|node| *node != leader).unwrap();
-    let copy = keep_copy(&mut rig, node);
+    let leader = cluster.await_leader(group, None);
+    let node = cluster.members(group).into_iter().find(|node| *node != leader).unwrap();
+    let copy = keep_copy(&mut cluster, node);
     load.wait_committed(100);
-    rig.cluster.kill(node).unwrap();
-    put_back(&rig, node, &copy);
-    rig.cluster.start(node).unwrap();
-    rig.until("the leader notices the old copy", || has_told(&rig, leader, "old_disk"));
-    rig.until("the node knows that it does not belong to the group", || has_told(&rig, node, "not_member"));
+    cluster.cluster.kill(node).unwrap();
+    put_back(&cluster, node, &copy);
+    cluster.cluster.start(node).unwrap();
+    cluster.until("the leader notices the old copy", || has_told(&cluster, leader, "old_disk"));
+    cluster.until("the node knows that it does not belong to the group", || has_told(&cluster, node, "not_member"));
     load.wait_committed(50);
-    replace_disk(&rig, node);
+    replace_disk(&cluster, node);
     load.wait_committed(50);
     let sent = outcomes(&load.stop());
-    rig.verify(&sent);
+    cluster.verify(&sent);
 }
 
 /// One disk after the other is lost, under load. Without readmission the second one would make a majority.
 #[test]
 fn every_disk_of_a_group_is_lost_once_and_nothing_else() {
-    let mut rig = Rig::by_range("every_disk_of_a_group_is_lost_once_and_nothing_else");
+    let mut cluster = Rig::by_range("every_disk_of_a_group_is_lost_once_and_nothing_else");
     let group = GroupId(1);
-    let load = Load::start(&mut rig, Plan::default());
+    let load = Load::start(&mut cluster, Plan::default());
     load.wait_committed(200);
-    for node in rig.members(group) {
-        rig.cluster.kill(node).unwrap();
-        let settings = rig.cluster.settings().clone();
-        let root = rig.cluster.data().to_owned();
+    for node in cluster.members(group) {
+        cluster.cluster.kill(node).unwrap();
+        let settings = cluster.cluster.settings().clone();
+        let root = cluster.cluster.data().to_owned();
         data::wipe(&root, node).unwrap();
         data::format(&settings, &root, node).unwrap();
-        rig.cluster.start(node).unwrap();
-        rig.runtime.block_on(rig.cluster.wait_ready(node, crate::support::PATIENCE)).unwrap();
-        replace_disk(&rig, node);
-        let again = rig.cli(&["group", "member", "replace-disk", &node.to_string(), "--timeout", "60s"]);
+        cluster.cluster.start(node).unwrap();
+        cluster.runtime.block_on(cluster.cluster.wait_ready(node, crate::support::PATIENCE)).unwrap();
+        replace_disk(&cluster, node);
+        let again = cluster.cli(&["group", "member", "replace-disk", &node.to_string(), "--timeout", "60s"]);
         assert!(text(&again.stdout).contains("already a member"), "{}", text(&again.stderr));
         load.wait_committed(200);
     }
     let sent = outcomes(&load.stop());
-    rig.verify(&sent);
+    cluster.verify(&sent);
     // The new members are on the disks of all nodes.
-    for node in rig.members(group) {
-        rig.cluster.kill(node).unwrap();
+    for node in cluster.members(group) {
+        cluster.cluster.kill(node).unwrap();
     }
-    rig.verify(&sent);
+    cluster.verify(&sent);
 }

@@ -1,7 +1,7 @@
 //! Endless holds, keys and accounts for a group whose nodes each run in a cgroup of 512 MiB.
 //!
-//! It needs the right to create cgroups below its own, or below `DRACHMA_CGROUP`, and takes minutes. `./check.sh memory` runs it with a
-//! release build as `DRACHMA_NODE`.
+//! It needs the right to create cgroups below its own, or below `DRACHMA_CGROUP`, and takes minutes.
+//! `./check.sh memory` runs it with a release build as `DRACHMA_NODE`.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -35,7 +35,7 @@ impl Cgroups {
     fn create() -> std::io::Result<Cgroups> {
         let own = fs::read_to_string("/proc/self/cgroup")?;
         let find =
-            |mark: &str, mount: &str| own.lines().find_map(|it| Some(format!("{mount}{}", it.split_once(mark)?.1)));
+            |mark: &str, mount: &str| own.lines().find_map(|line| Some(format!("{mount}{}", line.split_once(mark)?.1)));
         let own = find(":memory:", "/sys/fs/cgroup/memory").or_else(|| find("0::", "/sys/fs/cgroup"));
         let parent = PathBuf::from(std::env::var("DRACHMA_CGROUP").ok().or(own).unwrap_or_default());
         let mut cgroups = Cgroups(Vec::new());
@@ -43,8 +43,10 @@ impl Cgroups {
             let path = parent.join(format!("drachma-{}-n{node}", std::process::id()));
             fs::create_dir(&path)?;
             cgroups.0.push(path.clone());
-            let file =
-                ["memory.max", "memory.limit_in_bytes"].map(|name| path.join(name)).into_iter().find(|it| it.exists());
+            let file = ["memory.max", "memory.limit_in_bytes"]
+                .map(|name| path.join(name))
+                .into_iter()
+                .find(|file| file.exists());
             fs::write(file.ok_or(std::io::ErrorKind::Unsupported)?, LIMIT.to_string())?;
         }
         Ok(cgroups)
@@ -88,34 +90,38 @@ fn account(number: u128) -> Operation {
     Operation::Create(NewAccount::new(AccountId(number), 1))
 }
 
-fn resident(rig: &Rig, node: NodeId) -> u64 {
-    let OperatorAnswer::NodeStatus(status) = rig.ask(node, 0, OperatorCall::NodeStatus(NoArguments {})) else {
+fn resident(cluster: &Rig, node: NodeId) -> u64 {
+    let OperatorAnswer::NodeStatus(status) = cluster.ask(node, 0, OperatorCall::NodeStatus(NoArguments {})) else {
         panic!()
     };
     assert_eq!(status.memory.budget, LIMIT, "{node} has found its cgroup");
     status.memory.resident
 }
 
-/// Floods a new cluster until nothing commits, and for a while longer. `reason` is that of the rejections, if a limit is to end it.
+/// Floods a new cluster until nothing commits, and for a while longer. `reason` is that of the rejections, if a limit
+/// is to end it.
 fn flood(launcher: &Path, what: &str, operation: fn(u128) -> Operation, reason: Option<Reason>) {
-    let mut rig = Rig::start_as(launcher, "memory", &[CLUSTER, if reason.is_some() { "" } else { NO_LIMITS }].concat());
-    let send = |rig: &Rig, id, operations, deadline| {
-        let client = rig.client.clone();
+    let mut cluster =
+        Rig::start_as(launcher, "memory", &[CLUSTER, if reason.is_some() { "" } else { NO_LIMITS }].concat());
+    let send = |cluster: &Rig, id, operations, deadline| {
+        let client = cluster.client.clone();
         let transaction = Transaction::new(TransferId(id), Vec::new(), operations);
-        rig.runtime.spawn(async move { client.transact(&transaction, Some(deadline)).await.status })
+        cluster.runtime.spawn(async move { client.transact(&transaction, Some(deadline)).await.status })
     };
-    let commits =
-        |rig: &Rig, id, operations| rig.block_on(send(rig, id, operations, PATIENCE)).unwrap() == Status::Committed;
-    assert!(commits(&rig, 10, vec![hold(1), hold(2), put::<1>(1)]));
+    let commits = |cluster: &Rig, id, operations| {
+        cluster.block_on(send(cluster, id, operations, PATIENCE)).unwrap() == Status::Committed
+    };
+    assert!(commits(&cluster, 10, vec![hold(1), hold(2), put::<1>(1)]));
     let warning = if reason.is_some() { "near_limit" } else { "memory_low" };
-    let problems = |rig: &Rig| text(&rig.cli(&["cluster", "health"]).stdout);
+    let problems = |cluster: &Rig| text(&cluster.cli(&["cluster", "health"]).stdout);
     let mut next = 1 << 20;
     let mut refused = 0;
     let mut most = 0;
     let began = Instant::now();
     let mut done = Vec::new();
     let mut is_warned = false;
-    // A limit rejects finally, so each round ends before the next begins. Without memory, clients retry until their deadline.
+    // A limit rejects finally, so each round ends before the next begins. Without memory, clients retry until their
+    // deadline.
     let deadline = if reason.is_some() { PATIENCE } else { Duration::from_secs(1) };
     while refused < REFUSED_ROUNDS {
         assert!(began.elapsed() < 10 * PATIENCE, "{what}: nothing is refused");
@@ -123,43 +129,47 @@ fn flood(launcher: &Path, what: &str, operation: fn(u128) -> Operation, reason: 
         let sent: Vec<_> = (0..UNDER_WAY)
             .map(|_| {
                 next += SIZE + 1;
-                send(&rig, next, (1..=SIZE).map(|it| operation(next + it)).collect(), deadline)
+                send(&cluster, next, (1..=SIZE).map(|offset| operation(next + offset)).collect(), deadline)
             })
             .collect();
-        let statuses: Vec<_> = sent.into_iter().map(|task| rig.block_on(task).unwrap()).collect();
-        let is_rejected = |it: &Status| Some(*it) == reason.map(Status::Rejected);
-        let is_expected = |it: &Status| !it.is_final() || *it == Status::Committed || is_rejected(it);
+        let statuses: Vec<_> = sent.into_iter().map(|task| cluster.block_on(task).unwrap()).collect();
+        let is_rejected = |status: &Status| Some(*status) == reason.map(Status::Rejected);
+        let is_expected = |status: &Status| !status.is_final() || *status == Status::Committed || is_rejected(status);
         assert!(statuses.iter().all(is_expected), "{what}: {statuses:?}");
         // The last fifth of a limit takes several rounds, so the warning was seen after an earlier one.
         assert!(is_warned || !statuses.iter().any(is_rejected), "{what}: a rejection before the warning");
-        let committed = statuses.iter().filter(|it| **it == Status::Committed).count();
+        let committed = statuses.iter().filter(|status| **status == Status::Committed).count();
         done.extend(statuses.iter().zip(ids).filter(|(status, _)| **status == Status::Committed).map(|(_, id)| id));
-        most = rig.nodes().into_iter().map(|node| resident(&rig, node)).fold(most, u64::max);
+        most = cluster.nodes().into_iter().map(|node| resident(&cluster, node)).fold(most, u64::max);
         let needs_report = if reason.is_some() { !is_warned } else { committed == 0 };
-        let report = if needs_report { problems(&rig) } else { String::new() };
+        let report = if needs_report { problems(&cluster) } else { String::new() };
         is_warned |= report.contains(warning);
         // A slow round is no refusal.
         let is_refused =
             if reason.is_some() { statuses.iter().all(is_rejected) } else { report.contains("memory_full") };
-        // One allocation may cross both marks of the memory, so this warning may come with the first refusal, but no later.
+        // One allocation may cross both memory thresholds, so this warning may come with the first refusal, but no
+        // later.
         assert!(is_warned || !is_refused, "{what}: a refusal without a warning: {report}");
         refused = if is_refused { refused + 1 } else { 0 };
     }
-    assert!(problems(&rig).contains(warning), "{what}: {}", problems(&rig));
+    assert!(problems(&cluster).contains(warning), "{what}: {}", problems(&cluster));
     let release = |number| {
         let Operation::Pend(Pend { transfer, .. }) = hold(number) else { unreachable!() };
         let id = TransferId(RELEASES + number);
         let pending = transfer.id;
         Operation::Void(VoidPending { id, pending, debit: transfer.debit, credit: transfer.credit })
     };
-    assert!(commits(&rig, 11, vec![release(1)]) && commits(&rig, 12, vec![Operation::Delete(key(1))]), "{what}");
+    assert!(
+        commits(&cluster, 11, vec![release(1)]) && commits(&cluster, 12, vec![Operation::Delete(key(1))]),
+        "{what}"
+    );
     // The state must also fit when it is loaded again.
-    let leader = rig.leader(1);
-    rig.cluster.kill(leader).unwrap();
-    rig.start_node(leader);
-    assert!(commits(&rig, 13, vec![release(2)]), "{what}");
-    assert!(rig.nodes().into_iter().all(|node| rig.cluster.is_running(node)), "{what}: a node has ended");
-    let ReplicaStatus { used, holds, .. } = rig.replica(leader, 1);
+    let leader = cluster.leader(1);
+    cluster.cluster.kill(leader).unwrap();
+    cluster.start_node(leader);
+    assert!(commits(&cluster, 13, vec![release(2)]), "{what}");
+    assert!(cluster.nodes().into_iter().all(|node| cluster.cluster.is_running(node)), "{what}: a node has ended");
+    let ReplicaStatus { used, holds, .. } = cluster.replica(leader, 1);
     let accounts = used.accounts;
     let holds = holds.open;
     let bytes = used.key_bytes;
@@ -170,10 +180,13 @@ fn flood(launcher: &Path, what: &str, operation: fn(u128) -> Operation, reason: 
     if matches!(operation(1), Operation::Pend(_)) {
         // Oldest first, so that the table cannot just shrink at its end.
         for id in done {
-            assert!(commits(&rig, RELEASES + id, (1..=SIZE).map(|it| release(id + it)).collect()), "{what}");
+            assert!(
+                commits(&cluster, RELEASES + id, (1..=SIZE).map(|offset| release(id + offset)).collect()),
+                "{what}"
+            );
         }
         let payment = Operation::Transfer(transfer(15, 1, 2, 1));
-        assert!(commits(&rig, 14, vec![payment, hold(3)]), "{what}: payments do not resume");
+        assert!(commits(&cluster, 14, vec![payment, hold(3)]), "{what}: payments do not resume");
     }
 }
 

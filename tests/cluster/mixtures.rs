@@ -41,12 +41,12 @@ struct Shared {
 #[test]
 #[ignore = "slow: ./check.sh slow-clusters"]
 fn nobody_sees_a_mixture_of_values_that_were_written_together() {
-    let mut rig = Rig::by_range("nobody_sees_a_mixture_of_values_that_were_written_together");
+    let mut cluster = Rig::by_range("nobody_sees_a_mixture_of_values_that_were_written_together");
     let seconds = setting("DRACHMA_SECONDS", 5);
-    let groups = rig.groups();
-    let shape = shape(&rig);
+    let groups = cluster.groups();
+    let shape = shape(&cluster);
     let key_ranges = KeyRanges::of(&shape);
-    let file = rig.cluster.data().join("history.jsonl");
+    let file = cluster.cluster.data().join("history.jsonl");
     let recorder = Recorder::create(&file).unwrap();
     let shared = Arc::new(Shared {
         keys: key_ranges.everywhere(KeyRange::Board),
@@ -60,22 +60,22 @@ fn nobody_sees_a_mixture_of_values_that_were_written_together() {
     });
     let mut clients = JoinSet::new();
     for number in 0..CLIENTS {
-        let client = rig.connect(number % rig.nodes().len(), None).recorded(&recorder);
-        clients.spawn_on(one(client, Arc::clone(&shared), rig.rng.fork()), rig.runtime.handle());
+        let client = cluster.connect(number % cluster.nodes().len(), None).recorded(&recorder);
+        clients.spawn_on(one(client, Arc::clone(&shared), cluster.rng.fork()), cluster.runtime.handle());
     }
     // Every half second another group loses its leader, whose node is restarted.
     for round in 0..(seconds * 2).max(2) {
-        rig.block_on(async { tokio::time::sleep(Duration::from_millis(250)).await });
+        cluster.block_on(async { tokio::time::sleep(Duration::from_millis(250)).await });
         let group = groups[round as usize % groups.len()];
-        let killed = rig.await_leader(group, None);
-        rig.cluster.kill(killed).unwrap();
-        rig.block_on(async { tokio::time::sleep(Duration::from_millis(250)).await });
-        let next = rig.await_leader(group, Some(killed));
+        let killed = cluster.await_leader(group, None);
+        cluster.cluster.kill(killed).unwrap();
+        cluster.block_on(async { tokio::time::sleep(Duration::from_millis(250)).await });
+        let next = cluster.await_leader(group, Some(killed));
         println!("{group}: {killed} was killed, {next} took over");
-        rig.start_node(killed);
+        cluster.start_node(killed);
     }
     shared.stop.store(true, Ordering::SeqCst);
-    rig.block_on(clients.join_all());
+    cluster.block_on(clients.join_all());
     let count = |counter: &AtomicU64| counter.load(Ordering::SeqCst);
     let puts = count(&shared.puts);
     let swaps = count(&shared.swaps);
@@ -84,13 +84,13 @@ fn nobody_sees_a_mixture_of_values_that_were_written_together() {
     println!("{puts} times all keys were set, {swaps} swaps, {links} links, {reads} times all were read: no mixture");
     assert!(puts > 20 && swaps > 20 && links > 5 && reads > 20, "{puts} {swaps} {links} {reads}");
     recorder.flush().unwrap();
-    judge(&mut rig, &shape, &std::fs::read_to_string(&file).unwrap());
-    rig.verify(&[]);
+    judge(&mut cluster, &shape, &std::fs::read_to_string(&file).unwrap());
+    cluster.verify(&[]);
 }
 
 /// This cluster in the checkers' format. They do not need the timers.
-fn shape(rig: &Rig) -> Shape {
-    let settings = rig.cluster.settings();
+fn shape(cluster: &Rig) -> Shape {
+    let settings = cluster.cluster.settings();
     let none = Span(0);
     Shape {
         has_placement: false,
@@ -116,10 +116,10 @@ fn shape(rig: &Rig) -> Shape {
 }
 
 /// The simulator's checkers check the recorded history.
-fn judge(rig: &mut Rig, shape: &Shape, text: &str) {
+fn judge(cluster: &mut Rig, shape: &Shape, text: &str) {
     let history = recorded::read(text, &shape.map).unwrap();
     let groups: BTreeMap<GroupId, Vec<ReplicaView>> =
-        rig.groups().into_iter().map(|group| (group, vec![view(rig, group)])).collect();
+        cluster.groups().into_iter().map(|group| (group, vec![view(cluster, group)])).collect();
     let verdict = |history: &History| Keys.at_end(&End::new(shape, history, &groups, None));
     println!("{} transactions and {} queries were recorded", history.transactions.len(), history.queries.len());
     assert_eq!(verdict(&history), Ok(()));
@@ -140,16 +140,16 @@ fn is_link(operation: &Operation) -> bool {
 }
 
 /// The final keys of the group's leader.
-fn view(rig: &mut Rig, group: GroupId) -> ReplicaView {
-    let node = rig.await_leader(group, None);
-    let OperatorAnswer::Totals(totals) = rig.ask(node, group.0, OperatorCall::Totals(NoArguments {})) else {
+fn view(cluster: &mut Rig, group: GroupId) -> ReplicaView {
+    let node = cluster.await_leader(group, None);
+    let OperatorAnswer::Totals(totals) = cluster.ask(node, group.0, OperatorCall::Totals(NoArguments {})) else {
         panic!("{node} does not tell its totals");
     };
     let mut keys = BTreeMap::new();
     let mut next = Some((ShardId(0), None));
     while let Some((shard, from)) = next {
         let call = KeysCall { shard, from, limit: 1000 };
-        let OperatorAnswer::Keys(page) = rig.ask(node, group.0, OperatorCall::Keys(call)) else {
+        let OperatorAnswer::Keys(page) = cluster.ask(node, group.0, OperatorCall::Keys(call)) else {
             panic!("{node} does not tell its keys");
         };
         keys.extend(page.rows);

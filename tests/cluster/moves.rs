@@ -28,7 +28,8 @@ impl Rig {
         self.await_moves(|moves| moves.iter().any(|status| status.shard == ShardId(shard) && is_so(status)));
     }
 
-    /// Waits until s0 is being copied, and some shard has sent data. The shards share the rate, and any of them may go first.
+    /// Waits until s0 is being copied, and some shard has sent data. The shards share the rate, and any of them may go
+    /// first.
     fn await_copying(&mut self) {
         self.await_moves(|moves| {
             let copying = || moves.iter().filter(|status| status.phase == MovePhase::Copying);
@@ -56,8 +57,8 @@ impl Rig {
 }
 
 /// A key of shard s0, and the part of further ones.
-pub(super) fn part_in_s0(rig: &Rig) -> String {
-    let map = rig.client.map().map;
+pub(super) fn part_in_s0(cluster: &Rig) -> String {
+    let map = cluster.client.map().map;
     (0..)
         .map(|n| format!("k{n}"))
         .find(|name| map.shard_of_key(&Key::new(name.clone()).unwrap()) == ShardId(0))
@@ -66,175 +67,178 @@ pub(super) fn part_in_s0(rig: &Rig) -> String {
 
 #[test]
 fn shards_move_away_and_back_under_load_and_survive_a_restart() {
-    let mut rig = Rig::by_range("shards_move_away_and_back_under_load_and_survive_a_restart");
-    let mut expected = rig.owners();
-    let load = patient(&mut rig);
+    let mut cluster = Rig::by_range("shards_move_away_and_back_under_load_and_survive_a_restart");
+    let mut expected = cluster.owners();
+    let load = patient(&mut cluster);
     for line in ["s0-s2,s30 g3", "s0-s2 g2", "s0,s1 g1"] {
         load.wait_committed(300);
-        print!("{}", rig.says(0, &format!("shard move {line}")));
+        print!("{}", cluster.says(0, &format!("shard move {line}")));
     }
     load.wait_committed(300);
     let answers = load.stop();
     assert_no_errors(&answers);
-    rig.verify(&outcomes(&answers));
+    cluster.verify(&outcomes(&answers));
 
-    for group in rig.groups() {
-        rig.kill_all(group);
+    for group in cluster.groups() {
+        cluster.kill_all(group);
     }
-    rig.verify(&outcomes(&answers));
+    cluster.verify(&outcomes(&answers));
     expected[2] = 2;
     expected[30] = 3;
-    assert_eq!(rig.owners(), expected);
-    assert_eq!(rig.says(0, "account list --ledger 1 --output json").lines().count(), 9000);
-    let committed = answers.iter().filter(|it| it.status == Status::Committed).count();
-    assert_eq!(rig.count_posted(with_code(1)), committed);
+    assert_eq!(cluster.owners(), expected);
+    assert_eq!(cluster.says(0, "account list --ledger 1 --output json").lines().count(), 9000);
+    let committed = answers.iter().filter(|answer| answer.status == Status::Committed).count();
+    assert_eq!(cluster.count_posted(with_code(1)), committed);
 }
 
 #[test]
 #[ignore = "slow: ./check.sh slow-clusters"]
 fn a_move_goes_on_when_the_leaders_of_source_and_target_are_killed() {
-    let mut rig = Rig::by_range("a_move_goes_on_when_the_leaders_of_source_and_target_are_killed");
-    let load = patient(&mut rig);
+    let mut cluster = Rig::by_range("a_move_goes_on_when_the_leaders_of_source_and_target_are_killed");
+    let load = patient(&mut cluster);
     load.wait_committed(500);
     // At this rate, s0 takes minutes.
-    let part = part_in_s0(&rig);
+    let part = part_in_s0(&cluster);
     let value = "x".repeat(60_000);
     for number in 0..8 {
-        drop(rig.says(0, &format!("kv put {part}/{number} {value}")));
+        drop(cluster.says(0, &format!("kv put {part}/{number} {value}")));
     }
-    rig.says(0, "shard move s0-s3 g2 --rate 1KiB --detach");
+    cluster.says(0, "shard move s0-s3 g2 --rate 1KiB --detach");
     for group in [G1, GroupId(2)] {
-        rig.await_copying();
-        let leader = rig.await_leader(group, None);
-        rig.cluster.kill(leader).unwrap();
-        rig.await_leader(group, Some(leader));
+        cluster.await_copying();
+        let leader = cluster.await_leader(group, None);
+        cluster.cluster.kill(leader).unwrap();
+        cluster.await_leader(group, Some(leader));
         load.wait_committed(100);
         // Both leaders may be voters of the placement group, which the next command needs.
-        let map = rig.cluster.settings().cluster_map();
+        let map = cluster.cluster.settings().cluster_map();
         if group == G1 && map.placement_group().unwrap().voters.contains(&leader) {
-            rig.start_node(leader);
+            cluster.start_node(leader);
         }
     }
-    rig.await_leader(GroupId(0), None);
-    rig.says(0, "shard move s0-s4 g2");
+    cluster.await_leader(GroupId(0), None);
+    cluster.says(0, "shard move s0-s4 g2");
     load.wait_committed(100);
     let answers = load.stop();
     assert_no_errors(&answers);
-    assert_eq!(rig.owners()[..6], [2, 2, 2, 2, 2, 1]);
+    assert_eq!(cluster.owners()[..6], [2, 2, 2, 2, 2, 1]);
     for number in 0..8 {
-        rig.expect(0, &format!("kv get {part}/{number}"), &value);
+        cluster.expect(0, &format!("kv get {part}/{number}"), &value);
     }
-    rig.verify(&outcomes(&answers));
+    cluster.verify(&outcomes(&answers));
 }
 
-pub(super) fn page(rig: &Rig, client: &Client, from: Option<Cursor>, limit: u32) -> (Vec<u128>, Option<Cursor>) {
+pub(super) fn page(cluster: &Rig, client: &Client, from: Option<Cursor>, limit: u32) -> (Vec<u128>, Option<Cursor>) {
     let list = List { of: ListOf::Account(AccountId(1)), newest: false, since: None, until: None, from, limit };
-    let listed = rig.block_on(client.list(G1, list, None)).unwrap();
+    let listed = cluster.block_on(client.list(G1, list, None)).unwrap();
     let ListedRows::Posted(rows) = listed.rows else { panic!("{listed:?}") };
     (rows.iter().map(|row| row.transfer.id.0).collect(), listed.next)
 }
 
 #[test]
 fn tokens_ids_pending_transfers_and_cursors_from_before_a_move_are_right_after_it() {
-    let mut rig = Rig::by_range("tokens_ids_pending_transfers_and_cursors_from_before_a_move_are_right_after_it");
+    let mut cluster = Rig::by_range("tokens_ids_pending_transfers_and_cursors_from_before_a_move_are_right_after_it");
     // Accounts 1 and 2 are in s0, which moves; 2000 stays in g1.
-    let session = rig.client.session();
+    let session = cluster.client.session();
     let paid = |id| transfer(id, 1, 2, 1);
     for id in 1..=5 {
-        let done = rig.block_on(session.transfer(paid(id), Level::Session, None)).unwrap();
+        let done = cluster.block_on(session.transfer(paid(id), Level::Session, None)).unwrap();
         assert_eq!(done.answer.status, Status::Committed);
     }
     let cancelled = Outcome::Rejected(Reason::Cancelled);
-    assert_eq!(rig.block_on(rig.client.cancel(TxnId::from(&paid(6)), None)), Ok(cancelled));
+    assert_eq!(cluster.block_on(cluster.client.cancel(TxnId::from(&paid(6)), None)), Ok(cancelled));
     let held = transfer(7, 1, 2000, 3);
-    assert_eq!(rig.block_on(rig.client.pend(Pend { transfer: held, timeout: None }, None)).status, Status::Committed);
+    assert_eq!(
+        cluster.block_on(cluster.client.pend(Pend { transfer: held, timeout: None }, None)).status,
+        Status::Committed
+    );
     let token = session.token();
-    let (_, cursor) = page(&rig, &rig.client, None, 2);
-    let key = part_in_s0(&rig);
-    rig.says(0, &format!("kv add {key} 40"));
+    let (_, cursor) = page(&cluster, &cluster.client, None, 2);
+    let key = part_in_s0(&cluster);
+    cluster.says(0, &format!("kv add {key} 40"));
     // Each has to find out about the move by itself.
-    let clients: [Client; 8] = std::array::from_fn(|first| rig.connect(first, Some(PATIENCE)));
+    let clients: [Client; 8] = std::array::from_fn(|first| cluster.connect(first, Some(PATIENCE)));
 
-    rig.says(0, "shard move s0 g3");
+    cluster.says(0, "shard move s0 g3");
     let resumed = clients[0].resume(token).unwrap();
     let balance =
-        || rig.block_on(resumed.read(AccountId(2), Level::Session, None)).unwrap().0.unwrap().balance().magnitude;
+        || cluster.block_on(resumed.read(AccountId(2), Level::Session, None)).unwrap().0.unwrap().balance().magnitude;
     assert_eq!(balance(), 15);
-    let again = rig.block_on(clients[1].transfer(paid(1), None));
+    let again = cluster.block_on(clients[1].transfer(paid(1), None));
     assert_eq!((again.status, again.replayed), (Status::Committed, true));
-    assert_eq!(rig.block_on(clients[2].transfer(paid(6), None)).status, cancelled.into());
-    assert_eq!(page(&rig, &clients[3], cursor.clone(), 10), (vec![3, 4, 5], None));
+    assert_eq!(cluster.block_on(clients[2].transfer(paid(6), None)).status, cancelled.into());
+    assert_eq!(page(&cluster, &clients[3], cursor.clone(), 10), (vec![3, 4, 5], None));
     let states =
-        || rig.block_on(clients[4].find(held.id, None)).unwrap().iter().map(|row| row.state).collect::<Vec<_>>();
+        || cluster.block_on(clients[4].find(held.id, None)).unwrap().iter().map(|row| row.state).collect::<Vec<_>>();
     assert_eq!(states(), [Some(PendingState::Open)]);
     let Transfer { id: pending, debit, credit, .. } = held;
     let post = PostPending { id: TransferId(8), pending, debit, credit, ..PostPending::default() };
-    assert_eq!(rig.block_on(clients[5].post(post, None)).status, Status::Committed);
+    assert_eq!(cluster.block_on(clients[5].post(post, None)).status, Status::Committed);
     assert_eq!(states(), [Some(PendingState::Posted)]);
-    let done = rig.block_on(resumed.transfer(transfer(9, 3, 2, 4), Level::Session, None)).unwrap();
+    let done = cluster.block_on(resumed.transfer(transfer(9, 3, 2, 4), Level::Session, None)).unwrap();
     assert_eq!(done.answer.status, Status::Committed);
     // The log of g3 has none of the transfers that brought account 2 to 15.
-    rig.says(0, &format!("kv add {key} 2 --level all"));
-    rig.expect(0, "log n7", "Update, 2, 19>");
-    rig.expect(0, "log n7", &format!("Update, {key}, 42>"));
-    rig.expect(0, "cluster audit", "clean");
-    assert_eq!(rig.says(0, "log committed n1 --output json").lines().count(), 1);
+    cluster.says(0, &format!("kv add {key} 2 --level all"));
+    cluster.expect(0, "log n7", "Update, 2, 19>");
+    cluster.expect(0, "log n7", &format!("Update, {key}, 42>"));
+    cluster.expect(0, "cluster audit", "clean");
+    assert_eq!(cluster.says(0, "log committed n1 --output json").lines().count(), 1);
 
-    rig.says(0, "shard move s0 g1");
+    cluster.says(0, "shard move s0 g1");
     assert_eq!(balance(), 19);
-    assert_eq!(page(&rig, &clients[3], cursor, 10), (vec![3, 4, 5, 8], None));
-    rig.expect(0, "cluster audit", "clean");
+    assert_eq!(page(&cluster, &clients[3], cursor, 10), (vec![3, 4, 5, 8], None));
+    cluster.expect(0, "cluster audit", "clean");
 
-    rig.says(0, "shard move s0 g2");
-    rig.kill_all(G1);
-    assert_eq!(rig.block_on(clients[6].transfer(paid(10), None)).status, Status::Committed);
-    assert!(rig.block_on(clients[7].session().read(AccountId(2), Level::Any, None)).is_ok());
+    cluster.says(0, "shard move s0 g2");
+    cluster.kill_all(G1);
+    assert_eq!(cluster.block_on(clients[6].transfer(paid(10), None)).status, Status::Committed);
+    assert!(cluster.block_on(clients[7].session().read(AccountId(2), Level::Any, None)).is_ok());
 }
 
 #[test]
 fn the_command_line_keeps_tokens_ids_pending_transfers_and_cursors_across_a_move() {
-    let rig = Rig::by_range("the_command_line_keeps_tokens_ids_pending_transfers_and_cursors_across_a_move");
-    let session = format!("--session {}", rig.cluster.data().join("session").display());
+    let cluster = Rig::by_range("the_command_line_keeps_tokens_ids_pending_transfers_and_cursors_across_a_move");
+    let session = format!("--session {}", cluster.cluster.data().join("session").display());
     for id in 1..=5 {
-        rig.expect(0, &format!("transfer 1 2 1 --id {id} {session}"), "committed");
+        cluster.expect(0, &format!("transfer 1 2 1 --id {id} {session}"), "committed");
     }
-    rig.expect(0, "txn cancel --id 6 --account 1", "cancelled");
+    cluster.expect(0, "txn cancel --id 6 --account 1", "cancelled");
     let held = transfer(7, 1, 2000, 3);
-    rig.must_commit(hold(held));
-    let first = rig.says(0, "account statement ~1 --ledger 1 --limit 2");
+    cluster.must_commit(hold(held));
+    let first = cluster.says(0, "account statement ~1 --ledger 1 --limit 2");
     let cursor = first.trim_end().rsplit_once("--from ").unwrap().1;
 
-    rig.says(0, "shard move s0 g3");
-    assert_eq!(rig.says(0, &format!("balance 2 {session}")).lines().next(), Some("15"));
-    rig.expect(0, "transfer 1 2 1 --id 1 --output json", r#""replayed":true"#);
-    rig.expect(1, "transfer 1 2 1 --id 6", "cancelled");
-    let rest = rig.says(0, &format!("account statement ~1 --ledger 1 --from {cursor} --output json"));
+    cluster.says(0, "shard move s0 g3");
+    assert_eq!(cluster.says(0, &format!("balance 2 {session}")).lines().next(), Some("15"));
+    cluster.expect(0, "transfer 1 2 1 --id 1 --output json", r#""replayed":true"#);
+    cluster.expect(1, "transfer 1 2 1 --id 6", "cancelled");
+    let rest = cluster.says(0, &format!("account statement ~1 --ledger 1 --from {cursor} --output json"));
     let entries = serde_json::json!({"data": [{"balance": "7"}, {"balance": "6"}, {"balance": "5"}]});
     assert_has(&serde_json::from_str(&rest).unwrap(), &entries);
-    rig.must_commit(capture(8, held, None));
-    assert_eq!(rig.says(0, &format!("balance 1 {session}")).lines().next(), Some("2"));
-    rig.expect(0, "cluster audit", "clean");
+    cluster.must_commit(capture(8, held, None));
+    assert_eq!(cluster.says(0, &format!("balance 1 {session}")).lines().next(), Some("2"));
+    cluster.expect(0, "cluster audit", "clean");
 }
 
 #[test]
 fn removing_a_group_can_be_interrupted_and_repeated() {
-    let mut rig = Rig::by_range("removing_a_group_can_be_interrupted_and_repeated");
-    let load = patient(&mut rig);
+    let mut cluster = Rig::by_range("removing_a_group_can_be_interrupted_and_repeated");
+    let load = patient(&mut cluster);
     // At this rate, s0 takes minutes.
-    let part = part_in_s0(&rig);
+    let part = part_in_s0(&cluster);
     let value = "x".repeat(60_000);
     for number in 0..8 {
-        drop(rig.says(0, &format!("kv put {part}/{number} {value}")));
+        drop(cluster.says(0, &format!("kv put {part}/{number} {value}")));
     }
-    let removing = rig.spawn("group remove g1 --rate 1KiB");
-    rig.await_copying();
-    rig.expect(0, "performance", "g1: s0 to g");
+    let removing = cluster.spawn("group remove g1 --rate 1KiB");
+    cluster.await_copying();
+    cluster.expect(0, "performance", "g1: s0 to g");
     assert!(interrupt(removing).contains("Interrupted"));
 
     load.wait_committed(100);
-    rig.expect(0, "group remove g1", "g1 was removed");
-    assert_eq!(rig.columns("group list", &["group", "shards"]), "g2 33, g3 33");
-    rig.finish(load, 6);
+    cluster.expect(0, "group remove g1", "g1 was removed");
+    assert_eq!(cluster.columns("group list", &["group", "shards"]), "g2 33, g3 33");
+    cluster.finish(load, 6);
 }
 
 /// Presses Ctrl-C, and returns standard error.
@@ -247,53 +251,53 @@ pub(super) fn interrupt(command: Child) -> String {
 
 #[test]
 fn a_move_waits_for_its_target_and_can_be_interrupted_paused_and_cancelled() {
-    let mut rig = Rig::by_range("a_move_waits_for_its_target_and_can_be_interrupted_paused_and_cancelled");
-    let founding = rig.owners();
-    rig.expect(2, "shard move s0 g4", "there is no group g4; the groups are g1, g2, g3");
-    rig.expect(2, "shard move s60-s66 g1", "there is no shard s66; the shards are s0 to s65");
-    rig.expect(0, "shard move s0 g1", "Nothing to move");
-    rig.expect(1, "shard cancel s0", "there is no move of s0 in progress");
-    rig.expect(2, "shard balance --without g1,g2,g3", "leaves no group");
+    let mut cluster = Rig::by_range("a_move_waits_for_its_target_and_can_be_interrupted_paused_and_cancelled");
+    let initial_owners = cluster.owners();
+    cluster.expect(2, "shard move s0 g4", "there is no group g4; the groups are g1, g2, g3");
+    cluster.expect(2, "shard move s60-s66 g1", "there is no shard s66; the shards are s0 to s65");
+    cluster.expect(0, "shard move s0 g1", "Nothing to move");
+    cluster.expect(1, "shard cancel s0", "there is no move of s0 in progress");
+    cluster.expect(2, "shard balance --without g1,g2,g3", "leaves no group");
 
-    rig.kill_all(GroupId(3));
-    rig.expect(3, "shard move s65 g1", "g3 has no leader");
-    let waiting = rig.spawn("shard move s0,s1 g3");
-    rig.await_move(0, |status| status.phase == MovePhase::Waiting);
+    cluster.kill_all(GroupId(3));
+    cluster.expect(3, "shard move s65 g1", "g3 has no leader");
+    let waiting = cluster.spawn("shard move s0,s1 g3");
+    cluster.await_move(0, |status| status.phase == MovePhase::Waiting);
     interrupt(waiting);
-    rig.expect(3, "status", "s0 to g3: waiting (no response from g3; ");
-    rig.expect(1, "shard move s0 g2", "s0 is already moving to g3");
-    rig.await_move(1, |status| status.phase == MovePhase::Waiting);
+    cluster.expect(3, "status", "s0 to g3: waiting (no response from g3; ");
+    cluster.expect(1, "shard move s0 g2", "s0 is already moving to g3");
+    cluster.await_move(1, |status| status.phase == MovePhase::Waiting);
     // The moves of g3 are unknown.
-    rig.expect(3, "shard pause all", "paused");
+    cluster.expect(3, "shard pause all", "paused");
 
-    rig.start_all();
-    rig.expect(0, "shard list --moving --output json", r#""to":"g3","phase":"paused""#);
-    rig.expect(0, "shard cancel s0-s1", "cancelled");
-    rig.until("the event has ended", || rig.says(0, "cluster events").contains("failed"));
-    assert_eq!(rig.owners(), founding);
-    rig.expect(0, "shard move s0,s1 g3", "moved");
-    rig.expect(0, "cluster audit", "clean");
+    cluster.start_all();
+    cluster.expect(0, "shard list --moving --output json", r#""to":"g3","phase":"paused""#);
+    cluster.expect(0, "shard cancel s0-s1", "cancelled");
+    cluster.until("the event has ended", || cluster.says(0, "cluster events").contains("failed"));
+    assert_eq!(cluster.owners(), initial_owners);
+    cluster.expect(0, "shard move s0,s1 g3", "moved");
+    cluster.expect(0, "cluster audit", "clean");
 }
 
 #[test]
 fn a_file_and_balance_place_shards_and_a_full_group_takes_none() {
     let settings = Settings::parse(&format!("{SMALL}[limits]\naccounts = 450\n"), "small").unwrap();
-    let rig = Rig::start_with("a_file_and_balance_place_shards_and_a_full_group_takes_none", settings);
-    let file = rig.cluster.data().join("shards.csv");
+    let cluster = Rig::start_with("a_file_and_balance_place_shards_and_a_full_group_takes_none", settings);
+    let file = cluster.cluster.data().join("shards.csv");
     let load = format!("shard load {}", file.display());
     std::fs::write(&file, "Shard,Cluster,Range\nD1,C2,1-150\n").unwrap();
-    rig.expect(2, &load, "shards.csv:2: a range must cover whole shards");
+    cluster.expect(2, &load, "shards.csv:2: a range must cover whole shards");
     std::fs::write(&file, "Shard,Cluster,Range\nD1,C2,1-100\nD2,C1,101-300\n").unwrap();
-    rig.expect(0, &format!("{load} --dry-run"), "1 of 6 shards would move");
-    assert_eq!(rig.owners(), [1, 1, 1, 2, 2, 2]);
-    rig.says(0, &load);
-    rig.expect(0, &load, "Nothing to move");
-    rig.expect(1, "shard move s1 g2 --detach", "g2 has no room for it");
-    rig.expect(1, "shard balance --without g1", "g2 has no room for it");
-    assert_eq!(rig.owners(), [2, 1, 1, 2, 2, 2]);
-    rig.says(0, "shard balance");
-    assert_eq!(rig.owners(), [2, 1, 1, 2, 2, 1]);
-    rig.expect(0, "cluster audit", "clean");
+    cluster.expect(0, &format!("{load} --dry-run"), "1 of 6 shards would move");
+    assert_eq!(cluster.owners(), [1, 1, 1, 2, 2, 2]);
+    cluster.says(0, &load);
+    cluster.expect(0, &load, "Nothing to move");
+    cluster.expect(1, "shard move s1 g2 --detach", "g2 has no room for it");
+    cluster.expect(1, "shard balance --without g1", "g2 has no room for it");
+    assert_eq!(cluster.owners(), [2, 1, 1, 2, 2, 2]);
+    cluster.says(0, "shard balance");
+    assert_eq!(cluster.owners(), [2, 1, 1, 2, 2, 1]);
+    cluster.expect(0, "cluster audit", "clean");
 }
 
 /// Two groups of one node, with three shards of 100 accounts each.

@@ -15,26 +15,26 @@ const READS: usize = 50;
 
 #[test]
 fn a_leader_that_wakes_up_after_its_succession_serves_nothing_old() {
-    let mut rig = Rig::by_range("a_leader_that_wakes_up_after_its_succession_serves_nothing_old");
+    let mut cluster = Rig::by_range("a_leader_that_wakes_up_after_its_succession_serves_nothing_old");
     let group = GroupId(1);
     let account = AccountId(7);
     let mut sent = Vec::new();
     for round in 0..setting("DRACHMA_ROUNDS", 5) {
-        let sleeper = rig.await_leader(group, None);
-        let process = rig.process(sleeper);
-        let mut line = rig.caller(sleeper);
+        let sleeper = cluster.await_leader(group, None);
+        let process = cluster.process(sleeper);
+        let mut line = cluster.caller(sleeper);
         let before = through(&mut line, group, account, 1);
         assert_eq!(before, [Some(u128::from(10 + round))], "the leader serves");
-        let load = Load::start(&mut rig, Plan { spare: Some(account), ..Plan::default() });
+        let load = Load::start(&mut cluster, Plan { spare: Some(account), ..Plan::default() });
         load.wait_committed(100);
         kill_process(process, Signal::STOP).unwrap();
         // Requests of clients on the way to it stay there, and so do these reads.
         ask(&mut line, group, account, READS);
-        let next = rig.await_leader(group, Some(sleeper));
-        let paying = transfer(rig.rng.next_u128(), 4000 + u128::from(round), account.0, 1);
+        let next = cluster.await_leader(group, Some(sleeper));
+        let paying = transfer(cluster.rng.next_u128(), 4000 + u128::from(round), account.0, 1);
         // With a new client, which does not know the old leader.
-        let client = rig.connect(usize::from(next.0 - 1), None);
-        let status = rig.block_on(client.transfer(paying, None)).status;
+        let client = cluster.connect(usize::from(next.0 - 1), None);
+        let status = cluster.block_on(client.transfer(paying, None)).status;
         assert_eq!(status, Status::Committed);
         sent.push((paying, status));
         load.wait_committed(100);
@@ -45,11 +45,11 @@ fn a_leader_that_wakes_up_after_its_succession_serves_nothing_old() {
         let served = answers.iter().flatten().count();
         println!("{sleeper} slept, {next} leads; {served} of {} reads were served by the sleeper", answers.len());
         assert!(answers.iter().flatten().all(|value| *value == now), "an old balance: {answers:?}");
-        steps_down(&rig, group, sleeper);
+        steps_down(&cluster, group, sleeper);
         load.wait_committed(100);
         sent.extend(outcomes(&load.stop()));
     }
-    rig.verify(&sent);
+    cluster.verify(&sent);
 }
 
 /// The balance as returned by this node, this many times; nothing if it refuses.
@@ -67,7 +67,7 @@ fn ask(line: &mut Line, group: GroupId, account: AccountId, times: usize) {
 }
 
 fn answers(line: &mut Line, count: usize) -> Vec<Option<u128>> {
-    let value = |heard| match heard {
+    let value = |received| match received {
         Heard::Answer(_, Response::Read(done)) => Some(done.account.unwrap().balance().magnitude),
         Heard::Answer(_, Response::Refused(refused)) => {
             assert!(matches!(refused.why, Why::NotLeader | Why::NoQuorum | Why::Expired), "{refused:?}");
@@ -79,12 +79,12 @@ fn answers(line: &mut Line, count: usize) -> Vec<Option<u128>> {
 }
 
 /// Waits until the node knows that it does not lead, unless it has been elected again.
-fn steps_down(rig: &Rig, group: GroupId, node: NodeId) {
-    let status = |node| match rig.ask(node, group.0, OperatorCall::LeaderStatus(NoArguments {})) {
+fn steps_down(cluster: &Rig, group: GroupId, node: NodeId) {
+    let status = |node| match cluster.ask(node, group.0, OperatorCall::LeaderStatus(NoArguments {})) {
         OperatorAnswer::LeaderStatus(status) => status,
         other => panic!("{node}: {other:?}"),
     };
-    let others: Vec<NodeId> = rig.members(group).into_iter().filter(|other| *other != node).collect();
+    let others: Vec<NodeId> = cluster.members(group).into_iter().filter(|other| *other != node).collect();
     let end = std::time::Instant::now() + PATIENCE;
     loop {
         let own = status(node);

@@ -11,10 +11,10 @@ const CLOSE: &str = "ledger close-period EUR --before 2020-11-01";
 const REPORT: &str = "ledger report --ledger EUR --effective --until 2020-11-01 --output json";
 
 /// The outcome of a payment with an effective date in 2020.
-fn book(rig: &Rig, name: &str, day: &str) -> Outcome {
+fn book(cluster: &Rig, name: &str, day: &str) -> Outcome {
     let effective_at = Some(Date(date::parse(&format!("2020-{day}")).unwrap()));
     let payment = Payment { effective_at, ..Payment::of([Leg::parse("EUR", "bank", "alice", "5.00").unwrap()]) };
-    match rig.block_on(Books::new(rig.client.clone()).pay(&name.parse().unwrap(), &payment, Some(PATIENCE))) {
+    match cluster.block_on(Books::new(cluster.client.clone()).pay(&name.parse().unwrap(), &payment, Some(PATIENCE))) {
         Ok(receipt) => receipt.outcome,
         Err(Error::Rejected(receipt)) => receipt.outcome,
         Err(error) => panic!("{name}: {error}"),
@@ -22,74 +22,74 @@ fn book(rig: &Rig, name: &str, day: &str) -> Outcome {
 }
 
 /// Checks that October has these figures, whether they are kept or recomputed, and takes no further transfer.
-fn assert_final(rig: &Rig, report: &str, name: &str) {
-    assert_eq!(book(rig, name, "10-31"), Outcome::Rejected(Reason::PeriodClosed));
-    assert_eq!(book(rig, "october", "10-31"), Outcome::Committed, "a retry keeps its outcome");
-    assert_eq!(book(rig, &format!("{name}-november"), "11-01"), Outcome::Committed);
-    assert_eq!([REPORT, &format!("{REPORT} --recompute")].map(|line| rig.says(0, line)), [report; 2]);
+fn assert_final(cluster: &Rig, report: &str, name: &str) {
+    assert_eq!(book(cluster, name, "10-31"), Outcome::Rejected(Reason::PeriodClosed));
+    assert_eq!(book(cluster, "october", "10-31"), Outcome::Committed, "a retry keeps its outcome");
+    assert_eq!(book(cluster, &format!("{name}-november"), "11-01"), Outcome::Committed);
+    assert_eq!([REPORT, &format!("{REPORT} --recompute")].map(|line| cluster.says(0, line)), [report; 2]);
 }
 
 #[test]
 fn a_closed_period_stays_closed_in_a_new_group_and_after_a_restore_and_a_recovery() {
-    let mut rig = Rig::start("periods", &configuration(1, &[&[1], &[1]]));
-    rig.scratch.file("chart.json", r#"{"lines": [{"label": "Cash", "type": "asset", "match": "*"}]}"#);
+    let mut cluster = Rig::start("periods", &configuration(1, &[&[1], &[1]]));
+    cluster.scratch.file("chart.json", r#"{"lines": [{"label": "Cash", "type": "asset", "match": "*"}]}"#);
     for line in [
         "ledger define EUR --number 978 --scale 2",
         "ledger chart EUR --set chart.json",
         "account create bank --ledger EUR --rule none",
         "account create alice --ledger EUR",
     ] {
-        rig.says(0, line);
+        cluster.says(0, line);
     }
-    assert_eq!(book(&rig, "october", "10-31"), Outcome::Committed);
-    rig.expect(2, CLOSE, "--yes");
-    rig.expect(2, "ledger close-period EUR --before 2999-01-01 --yes", "has not ended");
-    rig.expect(0, REPORT, "\"complete\":false");
-    rig.expect(0, &REPORT.replace(" --output json", ""), "figures are not final");
-    rig.expect(0, &format!("{CLOSE} --yes --output json"), "\"totals_kept\":true");
-    rig.expect(0, CLOSE, "already closed");
-    rig.expect(1, "ledger close-period EUR --before 2020-10-01", "later date");
-    rig.expect(0, "ledger closing EUR", "2020-11-01");
-    let report = rig.says(0, REPORT);
+    assert_eq!(book(&cluster, "october", "10-31"), Outcome::Committed);
+    cluster.expect(2, CLOSE, "--yes");
+    cluster.expect(2, "ledger close-period EUR --before 2999-01-01 --yes", "has not ended");
+    cluster.expect(0, REPORT, "\"complete\":false");
+    cluster.expect(0, &REPORT.replace(" --output json", ""), "figures are not final");
+    cluster.expect(0, &format!("{CLOSE} --yes --output json"), "\"totals_kept\":true");
+    cluster.expect(0, CLOSE, "already closed");
+    cluster.expect(1, "ledger close-period EUR --before 2020-10-01", "later date");
+    cluster.expect(0, "ledger closing EUR", "2020-11-01");
+    let report = cluster.says(0, REPORT);
     assert!(report.contains("\"complete\":true") && report.contains("5.00"), "{report}");
     for format in ["", " --as csv"] {
-        rig.expect(0, &REPORT.replace(" --output json", format), "figures are final");
+        cluster.expect(0, &REPORT.replace(" --output json", format), "figures are final");
     }
-    assert_final(&rig, &report, "late");
+    assert_final(&cluster, &report, "late");
 
-    rig.says(0, "group add g3 n1 --empty");
-    for shard in 0..rig.client.map().map.owners.len() {
-        rig.says(0, &format!("shard move s{shard} g3"));
+    cluster.says(0, "group add g3 n1 --empty");
+    for shard in 0..cluster.client.map().map.owners.len() {
+        cluster.says(0, &format!("shard move s{shard} g3"));
     }
-    assert_final(&rig, &report, "moved");
+    assert_final(&cluster, &report, "moved");
 
-    let url = rig.scratch.path("backup");
-    let prepared = rig.scratch.path("new.toml");
-    rig.says(0, &format!("backup {url}"));
-    rig.expect(0, &format!("backup verify {url} --output json"), "\"late_transactions\":0");
-    rig.expect(0, &format!("{REPORT} --backup {url}"), &report);
-    let shape = rig.scratch.file("shape.toml", &configuration(1, &[&[1], &[1]]));
-    let output = rig.scratch.run(&["--config", &shape, "backup", "restore", &url, "--prepare", &prepared]);
+    let url = cluster.scratch.path("backup");
+    let prepared = cluster.scratch.path("new.toml");
+    cluster.says(0, &format!("backup {url}"));
+    cluster.expect(0, &format!("backup verify {url} --output json"), "\"late_transactions\":0");
+    cluster.expect(0, &format!("{REPORT} --backup {url}"), &report);
+    let shape = cluster.scratch.file("shape.toml", &configuration(1, &[&[1], &[1]]));
+    let output = cluster.scratch.run(&["--config", &shape, "backup", "restore", &url, "--prepare", &prepared]);
     assert!(output.status.success(), "{output:?}");
     let restored = Rig::start("periods_restored", &std::fs::read_to_string(&prepared).unwrap());
     restored.says(0, &format!("backup restore {url}"));
     assert_final(&restored, &report, "restored");
 
-    rig.settled();
-    rig.cluster.stop(&[NodeId(1)]).unwrap();
-    rig.says(0, "backup recover --data data/n1 --into new --yes");
-    let new = rig.scratch.0.join("new");
-    let _old = rig.start_recovered(&new);
-    assert_final(&rig, &report, "recovered");
+    cluster.settled();
+    cluster.cluster.stop(&[NodeId(1)]).unwrap();
+    cluster.says(0, "backup recover --data data/n1 --into new --yes");
+    let new = cluster.scratch.0.join("new");
+    let _old = cluster.start_recovered(&new);
+    assert_final(&cluster, &report, "recovered");
 }
 
 #[test]
 fn a_closing_that_lacks_a_group_says_what_to_do_and_can_be_repeated() {
-    let mut rig = Rig::start("periods_unfinished", &configuration(3, &[&[1], &[2, 3]]));
-    rig.says(0, "ledger define EUR --number 978 --scale 2");
-    rig.cluster.kill(NodeId(3)).unwrap();
-    rig.expect(3, &format!("{CLOSE} --yes"), "may reject late transfers");
-    rig.start_node(NodeId(3));
-    let said = rig.says(0, &format!("{CLOSE} --yes"));
-    assert!(said.lines().any(|line| line.ends_with(" closed")) && !said.contains("already"), "{said}");
+    let mut cluster = Rig::start("periods_unfinished", &configuration(3, &[&[1], &[2, 3]]));
+    cluster.says(0, "ledger define EUR --number 978 --scale 2");
+    cluster.cluster.kill(NodeId(3)).unwrap();
+    cluster.expect(3, &format!("{CLOSE} --yes"), "may reject late transfers");
+    cluster.start_node(NodeId(3));
+    let output = cluster.says(0, &format!("{CLOSE} --yes"));
+    assert!(output.lines().any(|line| line.ends_with(" closed")) && !output.contains("already"), "{output}");
 }

@@ -1,4 +1,4 @@
-//! The placement group as a group: its founding, its members, and a cluster without it.
+//! The placement group as a group: its bootstrap, its members, and a cluster without it.
 
 use drachma_protocol::ids::NodeId;
 
@@ -14,46 +14,46 @@ fn apart(name: &str) -> Rig {
     Rig::start(name, &text.replace("id = \"n2\"\n", "id = \"n2\"\nzone = \"east\"\n"))
 }
 
-fn is_healthy(rig: &Rig) -> bool {
-    rig.cli(&HEALTH.split(' ').collect::<Vec<_>>()).status.success()
+fn is_healthy(cluster: &Rig) -> bool {
+    cluster.cli(&HEALTH.split(' ').collect::<Vec<_>>()).status.success()
 }
 
 /// The nodes of g0, as `group member list` shows them.
-fn members(rig: &Rig) -> Vec<String> {
-    let list = rig.says(0, "group member list");
+fn members(cluster: &Rig) -> Vec<String> {
+    let list = cluster.says(0, "group member list");
     list.lines().filter_map(|line| Some(line.strip_prefix("g0 ")?.split_whitespace().next()?.to_owned())).collect()
 }
 
 #[test]
 fn without_the_placement_group_requests_are_served_and_only_health_fails() {
-    let mut rig = apart("placement-down");
-    until("the cluster is healthy", || is_healthy(&rig));
-    rig.expect(0, HEALTH, "nodes: 4, groups: 2");
+    let mut cluster = apart("placement-down");
+    until("the cluster is healthy", || is_healthy(&cluster));
+    cluster.expect(0, HEALTH, "nodes: 4, groups: 2");
     for line in ["leader", "group list", "status"] {
-        assert!(!text(&rig.cli(&line.split(' ').collect::<Vec<_>>()).stdout).contains("g0"), "{line}");
+        assert!(!text(&cluster.cli(&line.split(' ').collect::<Vec<_>>()).stdout).contains("g0"), "{line}");
     }
-    let nodes = rig.says(0, "node list");
+    let nodes = cluster.says(0, "node list");
     assert!(nodes.lines().any(|line| ["n2", "east", "g0"].iter().all(|part| line.contains(part))), "{nodes}");
-    assert_eq!(members(&rig), ["n2", "n3", "n4"]);
-    rig.expect(2, "group remove g0", "g0 is the placement group");
-    rig.expect(2, "shard move s0 g0", "g0");
-    rig.expect(1, "cluster health --may-stop n2,n3", "g0");
+    assert_eq!(members(&cluster), ["n2", "n3", "n4"]);
+    cluster.expect(2, "group remove g0", "g0 is the placement group");
+    cluster.expect(2, "shard move s0 g0", "g0");
+    cluster.expect(1, "cluster health --may-stop n2,n3", "g0");
 
-    rig.cluster.kill_all(&[NodeId(2), NodeId(3)]).unwrap();
-    rig.assert_serves(1);
-    rig.expect(1, HEALTH, "placement_down");
-    rig.expect(0, "status", "the placement group is down");
-    rig.start_all();
-    until("the cluster is healthy again", || is_healthy(&rig));
+    cluster.cluster.kill_all(&[NodeId(2), NodeId(3)]).unwrap();
+    cluster.assert_serves(1);
+    cluster.expect(1, HEALTH, "placement_down");
+    cluster.expect(0, "status", "the placement group is down");
+    cluster.start_all();
+    until("the cluster is healthy again", || is_healthy(&cluster));
 }
 
 #[test]
 fn a_node_that_has_only_the_placement_group_is_removed_without_a_drain() {
-    let rig = apart("placement-moves");
-    rig.expect(0, "node remove n4", "removed");
-    assert_eq!(members(&rig), ["n2", "n3", "n1"]);
+    let cluster = apart("placement-moves");
+    cluster.expect(0, "node remove n4", "removed");
+    assert_eq!(members(&cluster), ["n2", "n3", "n1"]);
     // No node is left to take over, so the group shrinks.
-    rig.expect(0, "node remove n3", "removed");
-    assert_eq!(members(&rig), ["n2", "n1"]);
-    rig.expect(0, "leader move g0 n1", "n1");
+    cluster.expect(0, "node remove n3", "removed");
+    assert_eq!(members(&cluster), ["n2", "n1"]);
+    cluster.expect(0, "leader move g0 n1", "n1");
 }

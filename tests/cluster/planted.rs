@@ -1,4 +1,5 @@
-//! `drachma cluster audit` finds transfers that one replica has lost, duplicated or changed, and names them. It raises no false alarm.
+//! `drachma cluster audit` finds transfers that one replica has lost, duplicated or changed, and names them. It raises
+//! no false alarm.
 
 use std::future::poll_fn;
 use std::path::Path;
@@ -23,16 +24,16 @@ const COPY: TransferId = TransferId(0xc0b1_0002);
 
 #[test]
 fn transfers_that_begin_during_an_audit_are_no_violation() {
-    let rig = Rig::start("audit_and_transfers", &configuration(1, &[&[1], &[1]]));
+    let cluster = Rig::start("audit_and_transfers", &configuration(1, &[&[1], &[1]]));
     let mut payers = 1..;
     // Whenever the audit wakes up after its first `quiet` steps, another transfer has crossed the groups.
     let mut disturb = |quiet: usize, wait: Duration| {
-        let mut audit = pin!(audit(&rig.client, None, std::iter::empty(), wait));
+        let mut audit = pin!(audit(&cluster.client, None, std::iter::empty(), wait));
         let mut steps = 0;
-        let report = rig.block_on(poll_fn(|context| {
+        let report = cluster.block_on(poll_fn(|context| {
             steps += 1;
             if steps > quiet && steps <= quiet + 12 {
-                rig.says(0, &format!("transfer {} 1001 1", payers.next().unwrap()));
+                cluster.says(0, &format!("transfer {} 1001 1", payers.next().unwrap()));
             }
             audit.as_mut().poll(context)
         }));
@@ -48,69 +49,70 @@ fn transfers_that_begin_during_an_audit_are_no_violation() {
 
 #[test]
 fn a_planted_loss_makes_the_audit_fail_and_names_the_transfer() {
-    let said = planted("a_planted_loss_makes_the_audit_fail_and_names_the_transfer", |transfers| {
+    let output = planted("a_planted_loss_makes_the_audit_fail_and_names_the_transfer", |transfers| {
         transfers.retain(|transfer| transfer.id != LOST);
     });
-    assert!(said.contains("is missing transfer") && said.contains(&LOST.to_string()), "{said}");
+    assert!(output.contains("is missing transfer") && output.contains(&LOST.to_string()), "{output}");
 }
 
 #[test]
 fn a_planted_double_makes_the_audit_fail_and_names_the_transfer() {
-    let said = planted("a_planted_double_makes_the_audit_fail_and_names_the_transfer", |transfers| {
+    let output = planted("a_planted_double_makes_the_audit_fail_and_names_the_transfer", |transfers| {
         let copied = transfers.iter().find(|transfer| transfer.id == LOST).copied();
         transfers.extend(copied.map(|transfer| Transfer { id: COPY, ..transfer }));
     });
-    assert!(said.contains("more often than") && said.contains(&COPY.to_string()), "{said}");
+    assert!(output.contains("more often than") && output.contains(&COPY.to_string()), "{output}");
 }
 
 #[test]
 fn a_planted_change_makes_the_audit_fail_and_names_the_transfer() {
-    let said = planted("a_planted_change_makes_the_audit_fail_and_names_the_transfer", |transfers| {
+    let output = planted("a_planted_change_makes_the_audit_fail_and_names_the_transfer", |transfers| {
         for transfer in transfers.iter_mut().filter(|transfer| transfer.id == LOST) {
             transfer.amount += 1;
         }
     });
-    assert!(said.contains("has posted transfer") && said.contains(&LOST.to_string()), "{said}");
+    assert!(output.contains("has posted transfer") && output.contains(&LOST.to_string()), "{output}");
 }
 
 /// Changes one batch in the log of one replica, and returns the audit's findings.
 fn planted(test: &str, change: fn(&mut Vec<Transfer>)) -> String {
-    let mut rig = Rig::by_range(test);
+    let mut cluster = Rig::by_range(test);
     let batch: Vec<Transfer> = (0..5).map(|n| transfer(LOST.0 + n * 16, 3001 + n, 3101 + n, 2)).collect();
     let across = transfer(77, 1, 3001, 1);
-    let answers = rig.block_on(rig.client.transfers(&[&batch[..], &[across]].concat(), None));
+    let answers = cluster.block_on(cluster.client.transfers(&[&batch[..], &[across]].concat(), None));
     assert!(answers.iter().all(|answer| answer.status == Status::Committed), "{answers:?}");
     // With the next entry a replica records that these are chosen; otherwise its leader would correct them.
-    let next = rig.block_on(rig.client.transfer(transfer(78, 3050, 3150, 1), None));
+    let next = cluster.block_on(cluster.client.transfer(transfer(78, 3050, 3150, 1), None));
     assert_eq!(next.status, Status::Committed, "{next:?}");
-    let clean = rig.cli(&["cluster", "audit"]);
+    let clean = cluster.cli(&["cluster", "audit"]);
     assert_eq!(clean.status.code(), Some(0), "{}{}", text(&clean.stdout), text(&clean.stderr));
 
-    let leader = rig.await_leader(GROUP, None);
-    let victim = rig.members(GROUP).into_iter().find(|node| *node != leader).unwrap();
-    rig.cluster.stop(&[victim]).unwrap();
-    let changed = rewrite(&rig.cluster.data().join(victim.to_string()).join("segments"), GROUP, change);
+    let leader = cluster.await_leader(GROUP, None);
+    let victim = cluster.members(GROUP).into_iter().find(|node| *node != leader).unwrap();
+    cluster.cluster.stop(&[victim]).unwrap();
+    let changed = rewrite(&cluster.cluster.data().join(victim.to_string()).join("segments"), GROUP, change);
     assert_eq!(changed, 1, "the batch is in one entry");
-    rig.start_node(victim);
+    cluster.start_node(victim);
 
-    let table = rig.cli(&["cluster", "audit"]);
+    let table = cluster.cli(&["cluster", "audit"]);
     assert_eq!(table.status.code(), Some(1), "{}{}", text(&table.stdout), text(&table.stderr));
-    let json = rig.cli(&["cluster", "audit", "--output", "json"]);
+    let json = cluster.cli(&["cluster", "audit", "--output", "json"]);
     assert_eq!(json.status.code(), Some(1));
     let report: serde_json::Value = serde_json::from_slice(&json.stdout).unwrap();
     assert_eq!((&report["verdict"], &report["replicas"]), (&"violated".into(), &9.into()), "{report}");
-    let said = text(&table.stdout);
-    assert!(said.contains(&victim.to_string()), "the replica is named: {said}");
-    println!("{said}");
-    stops_writing(&mut rig, victim);
-    said
+    let output = text(&table.stdout);
+    assert!(output.contains(&victim.to_string()), "the replica is named: {output}");
+    println!("{output}");
+    stops_writing(&mut cluster, victim);
+    output
 }
 
 /// The group compares its states by itself: it reports the replica and stops writing.
-fn stops_writing(rig: &mut Rig, victim: NodeId) {
+fn stops_writing(cluster: &mut Rig, victim: NodeId) {
     let named = format!("writing stopped: the state of {victim} differs");
-    rig.until("the replica is named", || text(&rig.cli(&["status"]).stdout).contains(&named));
-    let answer = rig.block_on(rig.client.transfer(transfer(78, 3001, 3002, 1), Some(Duration::from_millis(300))));
+    cluster.until("the replica is named", || text(&cluster.cli(&["status"]).stdout).contains(&named));
+    let answer =
+        cluster.block_on(cluster.client.transfer(transfer(78, 3001, 3002, 1), Some(Duration::from_millis(300))));
     assert_ne!(answer.status, Status::Committed);
 }
 
@@ -148,11 +150,13 @@ fn rewrite(log: &Path, group: GroupId, change: fn(&mut Vec<Transfer>)) -> usize 
                 let entries = base.tail.clone();
                 let tail = Record::Synchronise(SynchroniseRecord { ballot, from, entries, chosen: from });
                 records.extend(
-                    [Record::Snapshot(base.start), tail, Record::Promise(base.promise)].map(|it| (head.group, it)),
+                    [Record::Snapshot(base.start), tail, Record::Promise(base.promise)]
+                        .map(|record| (head.group, record)),
                 );
             }
             // Otherwise a base repeats the sum of the records before it.
-            records.extend(record.filter(|it| !matches!(it, Record::Base(_))).map(|it| (head.group, it)));
+            records
+                .extend(record.filter(|record| !matches!(record, Record::Base(_))).map(|record| (head.group, record)));
             offset += head.length;
         }
     }

@@ -12,33 +12,34 @@ fn pay(id: u128, debit: u128, credit: u128, amount: u128) -> Operation {
 
 #[test]
 fn holds_and_chains_span_groups_and_outlast_a_leader() {
-    let mut rig = Rig::by_range("holds_and_chains_span_groups_and_outlast_a_leader");
-    let send =
-        |rig: &Rig, chain| rig.block_on(rig.client.transact(&Transaction::of_chain(chain), Some(PATIENCE))).status;
+    let mut cluster = Rig::by_range("holds_and_chains_span_groups_and_outlast_a_leader");
+    let send = |cluster: &Rig, chain| {
+        cluster.block_on(cluster.client.transact(&Transaction::of_chain(chain), Some(PATIENCE))).status
+    };
     let first = transfer(1, 1001, 3001, 5);
-    rig.must_commit(hold(first));
-    rig.must_commit(capture(2, first, Some(3)));
-    assert_eq!(rig.submit(release(3, first)), Status::Rejected(Reason::PendingAlreadyPosted));
+    cluster.must_commit(hold(first));
+    cluster.must_commit(capture(2, first, Some(3)));
+    assert_eq!(cluster.submit(release(3, first)), Status::Rejected(Reason::PendingAlreadyPosted));
 
-    assert_eq!(send(&rig, vec![pay(4, 1002, 3002, 4), pay(5, 3002, 6002, 12)]), Status::Committed);
+    assert_eq!(send(&cluster, vec![pay(4, 1002, 3002, 4), pay(5, 3002, 6002, 12)]), Status::Committed);
     let too_much = vec![pay(6, 1003, 3003, 1), pay(7, 3003, 6003, 100)];
-    assert_eq!(send(&rig, too_much), Status::Rejected(Reason::ExceedsCredits));
+    assert_eq!(send(&cluster, too_much), Status::Rejected(Reason::ExceedsCredits));
 
     let second = transfer(8, 1004, 6004, 2);
-    rig.must_commit(hold(second));
-    let leader = rig.leader(1);
-    rig.cluster.kill(leader).unwrap();
-    assert_eq!(send(&rig, vec![pay(9, 1004, 1005, 1), release(10, second)]), Status::Committed);
-    rig.start_all();
-    assert_eq!(rig.columns("balance 1003 1004 3001", &["number", "balance"]), "1003 10, 1004 9, 3001 13");
-    rig.expect(0, "cluster audit", "clean");
+    cluster.must_commit(hold(second));
+    let leader = cluster.leader(1);
+    cluster.cluster.kill(leader).unwrap();
+    assert_eq!(send(&cluster, vec![pay(9, 1004, 1005, 1), release(10, second)]), Status::Committed);
+    cluster.start_all();
+    assert_eq!(cluster.columns("balance 1003 1004 3001", &["number", "balance"]), "1003 10, 1004 9, 3001 13");
+    cluster.expect(0, "cluster audit", "clean");
 }
 
 #[test]
 fn holds_and_chains_have_levels() {
-    let rig = Rig::small("holds_and_chains_have_levels");
-    let session = rig.client.session();
-    let send = |transaction, level| rig.block_on(session.transact(&transaction, level, Some(PATIENCE)));
+    let cluster = Rig::small("holds_and_chains_have_levels");
+    let session = cluster.client.session();
+    let send = |transaction, level| cluster.block_on(session.transact(&transaction, level, Some(PATIENCE)));
     let held = transfer(1, 1, 2, 1);
     for (operation, level) in [(hold(held), Level::All), (release(2, held), Level::Session)] {
         let done = send(alone(operation), level).unwrap();

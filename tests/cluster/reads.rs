@@ -11,24 +11,24 @@ const PAIRS: u64 = 64;
 
 #[test]
 fn a_transfer_that_was_answered_is_seen_through_every_other_node() {
-    let mut rig = Rig::by_range("a_transfer_that_was_answered_is_seen_through_every_other_node");
+    let mut cluster = Rig::by_range("a_transfer_that_was_answered_is_seen_through_every_other_node");
     let reads = setting("DRACHMA_READS", 2000);
-    let writer = rig.connect(0, None);
+    let writer = cluster.connect(0, None);
     // A separate connection for each node that is contacted first.
-    let readers: Vec<Client> = (0..rig.nodes().len()).map(|first| rig.connect(first, None)).collect();
+    let readers: Vec<Client> = (0..cluster.nodes().len()).map(|first| cluster.connect(first, None)).collect();
     let mut pairs = JoinSet::new();
     for pair in 0..PAIRS {
         let steps = reads / PAIRS + u64::from(pair < reads % PAIRS);
         // Two different groups, each in turn.
         let debit = pair % 3 * 3000 + pair + 1;
         let credit = (pair + 1 + pair / 3 % 2) % 3 * 3000 + pair + 1001;
-        let bounce = bounce(writer.clone(), readers.clone(), (debit, credit), steps, rig.rng.fork());
-        pairs.spawn_on(bounce, rig.runtime.handle());
+        let bounce = bounce(writer.clone(), readers.clone(), (debit, credit), steps, cluster.rng.fork());
+        pairs.spawn_on(bounce, cluster.runtime.handle());
     }
-    let sent = rig.block_on(pairs.join_all()).concat();
+    let sent = cluster.block_on(pairs.join_all()).concat();
     assert_eq!(sent.len() as u64, reads);
     println!("{reads} reads after transfers across groups, none old");
-    rig.verify(&sent);
+    cluster.verify(&sent);
 }
 
 /// An amount moves from one account to the other and back. No other transfer uses them, so each read has one correct

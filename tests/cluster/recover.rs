@@ -21,40 +21,42 @@ fn summary(directory: &Path) -> serde_json::Value {
 
 #[test]
 fn one_command_recovers_a_group_from_one_disk_and_the_dead_do_not_return() {
-    let mut rig = Rig::start("recover_one", &configuration(3, &[&[1, 2, 3]]).replace("\"g2\"", "\"g1\""));
+    let mut cluster = Rig::start("recover_one", &configuration(3, &[&[1, 2, 3]]).replace("\"g2\"", "\"g1\""));
     let kept = "transfer 1 2 3 --id a1";
     let lost = "transfer 1 2 4 --id a2";
-    let old_id = rig.cluster.settings().cluster_id();
+    let old_id = cluster.cluster.settings().cluster_id();
     let recover = "backup recover --data data/n3 --into new";
-    let cursor = |rig: &Rig| ChangeCursor::before(old_id, rig.block_on(rig.client.cut(None, Some(PATIENCE))).unwrap());
-    rig.says(0, kept);
+    let cursor = |cluster: &Rig| {
+        ChangeCursor::before(old_id, cluster.block_on(cluster.client.cut(None, Some(PATIENCE))).unwrap())
+    };
+    cluster.says(0, kept);
     // A follower only learns with the next entry that this one is chosen.
-    let early = cursor(&rig);
-    rig.says(0, "kv put greeting hello");
-    rig.settled();
-    rig.expect(2, &format!("{recover} --yes"), "stop all nodes");
-    rig.cluster.stop(&NODES[2..]).unwrap();
-    rig.says(0, lost);
-    let late = cursor(&rig);
-    rig.cluster.kill_all(&NODES[..2]).unwrap();
+    let early = cursor(&cluster);
+    cluster.says(0, "kv put greeting hello");
+    cluster.settled();
+    cluster.expect(2, &format!("{recover} --yes"), "stop all nodes");
+    cluster.cluster.stop(&NODES[2..]).unwrap();
+    cluster.says(0, lost);
+    let late = cursor(&cluster);
+    cluster.cluster.kill_all(&NODES[..2]).unwrap();
     for node in NODES[..2].iter() {
-        data::wipe(rig.cluster.data(), *node).unwrap();
+        data::wipe(cluster.cluster.data(), *node).unwrap();
     }
 
-    let survivor = data::directory(rig.cluster.data(), NODES[2]);
-    let new = rig.scratch.0.join("new");
+    let survivor = data::directory(cluster.cluster.data(), NODES[2]);
+    let new = cluster.scratch.0.join("new");
     let files = || content(&survivor).into_iter().filter(|(path, _)| !path.ends_with("lock")).collect::<Vec<_>>();
     let before = files();
-    rig.expect(2, recover, "--yes");
+    cluster.expect(2, recover, "--yes");
     assert!(files() == before && !new.exists(), "a refusal changes nothing");
 
-    rig.says(0, "backup recover collect --data data new --yes");
+    cluster.says(0, "backup recover collect --data data new --yes");
     assert!(files().into_iter().filter(|(path, _)| !path.ends_with("collected")).eq(before));
     for start in ["node --id n3", "up --detach"] {
         let words: Vec<_> = ["--config", "data/cluster.toml"].into_iter().chain(start.split(' ')).collect();
-        rig.scratch.refused(&words, 2, &["must not start again", "docs/guides/recover.md"]);
+        cluster.scratch.refused(&words, 2, &["must not start again", "docs/operations/recover.md"]);
     }
-    rig.expect(2, "backup recover merge new", "NOT COLLECTED: n1, n2");
+    cluster.expect(2, "backup recover merge new", "NOT COLLECTED: n1, n2");
     let whole = std::fs::read(new.join("n3.salvage")).unwrap();
     let (rest, length) = whole.split_last_chunk().unwrap();
     let head = rest.len() - u64::from_be_bytes(*length) as usize;
@@ -65,58 +67,58 @@ fn one_command_recovers_a_group_from_one_disk_and_the_dead_do_not_return() {
             bytes[place] ^= 1;
         }
         std::fs::write(new.join("n3.salvage"), bytes).unwrap();
-        rig.expect(1, "backup recover merge new --yes", "n3.salvage is ");
+        cluster.expect(1, "backup recover merge new --yes", "n3.salvage is ");
     }
     assert!(!new.join("backup").exists());
 
     // It starts again over the remains of these runs, and of a restore that was killed.
     std::fs::create_dir_all(new.join("data.unfinished/n1/segments")).unwrap();
     std::fs::copy(new.join("n3.salvage"), new.join("n1.salvage")).unwrap();
-    rig.expect(2, &format!("{recover} --yes"), "may be outdated");
+    cluster.expect(2, &format!("{recover} --yes"), "may be outdated");
     std::fs::remove_file(new.join("n1.salvage")).unwrap();
-    rig.expect(0, &format!("{recover} --yes"), "majority lost");
+    cluster.expect(0, &format!("{recover} --yes"), "majority lost");
     assert!(summary(&new)["resend_from_us"].is_u64());
     let done = content(&new);
-    rig.expect(0, &format!("{recover} --yes"), "the result of the earlier run");
-    rig.expect(2, "backup recover merge new --yes", "an earlier merge");
-    rig.expect(2, &format!("{recover} --yes --backup other"), "other data or options");
+    cluster.expect(0, &format!("{recover} --yes"), "the result of the earlier run");
+    cluster.expect(2, "backup recover merge new --yes", "an earlier merge");
+    cluster.expect(2, &format!("{recover} --yes --backup other"), "other data or options");
     std::fs::rename(new.join("data"), new.join("moved")).unwrap();
-    rig.says(0, &format!("{recover} --yes"));
+    cluster.says(0, &format!("{recover} --yes"));
     std::fs::rename(new.join("moved"), new.join("data")).expect("no second cluster is founded");
     assert!(content(&new) == done, "nothing is overwritten");
 
-    let old = rig.start_recovered(&new);
-    assert!(rig.block_on(Client::connect(old.client_options(Some(Duration::from_millis(500))))).is_err());
-    assert_eq!(rig.says(0, "balance 2"), "13\n");
-    rig.expect(0, "kv get greeting", "hello");
+    let old = cluster.start_recovered(&new);
+    assert!(cluster.block_on(Client::connect(old.client_options(Some(Duration::from_millis(500))))).is_err());
+    assert_eq!(cluster.says(0, "balance 2"), "13\n");
+    cluster.expect(0, "kv get greeting", "hello");
     for line in [kept, lost, lost, "cluster audit"] {
-        rig.says(0, line);
+        cluster.says(0, line);
     }
-    assert_eq!(rig.says(0, "balance 2"), "17\n");
-    let open = |cursor| rig.block_on(rig.client.changes(cursor, ChangeFilter::ALL, None));
+    assert_eq!(cluster.says(0, "balance 2"), "17\n");
+    let open = |cursor| cluster.block_on(cluster.client.changes(cursor, ChangeFilter::ALL, None));
     assert!(open(early).is_ok());
     assert!(matches!(open(late), Err(ChangesError::Cursor(CursorError::Diverged(_)))));
 }
 
 #[test]
 fn a_recovery_keeps_everything_before_an_entry_that_panics() {
-    let mut rig = Rig::start("recover_entry", &configuration(1, &[&[1], &[1]]));
-    rig.says(0, "transfer 1 2 3 --id a1");
-    rig.says(0, "backup earlier");
-    rig.says(0, "transfer 1 1001 4 --id a2");
-    rig.settled();
-    rig.cluster.stop(&NODES[..1]).unwrap();
-    let slot = poison(&rig);
+    let mut cluster = Rig::start("recover_entry", &configuration(1, &[&[1], &[1]]));
+    cluster.says(0, "transfer 1 2 3 --id a1");
+    cluster.says(0, "backup earlier");
+    cluster.says(0, "transfer 1 1001 4 --id a2");
+    cluster.settled();
+    cluster.cluster.stop(&NODES[..1]).unwrap();
+    let slot = poison(&cluster);
 
-    rig.expect(
+    cluster.expect(
         0,
         "backup recover collect --data data/n1 out --yes",
         &format!("slot {slot} of g1 on n1 cannot be applied"),
     );
-    rig.says(0, "backup recover merge out --backup earlier --yes");
-    let groups = &summary(&rig.scratch.0.join("out"))["groups"];
+    cluster.says(0, "backup recover merge out --backup earlier --yes");
+    let groups = &summary(&cluster.scratch.0.join("out"))["groups"];
     assert!(groups[0]["stopped_at"] == slot.0 && groups[1]["state"] == "healthy", "{groups}");
-    let changes = rig.says(0, "changes --backup out/backup --output json");
+    let changes = cluster.says(0, "changes --backup out/backup --output json");
     assert!([0xa1, 0xa2].iter().all(|id| changes.contains(&format!("{id:032x}"))), "{changes}");
 }
 
@@ -131,87 +133,95 @@ chaos = { allowed = true, small_tables = true }
 
 #[test]
 fn a_damaged_survivor_counts_up_to_its_first_hole_and_a_backup_must_have_its_lost_rows() {
-    let mut rig = Rig::start("recover_damaged", SMALL);
-    let pay = |rig: &Rig, ids: std::ops::Range<u128>| {
+    let mut cluster = Rig::start("recover_damaged", SMALL);
+    let pay = |cluster: &Rig, ids: std::ops::Range<u128>| {
         let sent: Vec<_> = ids.map(|id| transfer(1000 + id * 77 % 211, 1, 2, 1)).into_iter().collect();
         assert!(
-            rig.block_on(rig.client.transfers(&sent, Some(PATIENCE))).iter().all(|it| it.status == Status::Committed)
+            cluster
+                .block_on(cluster.client.transfers(&sent, Some(PATIENCE)))
+                .iter()
+                .all(|answer| answer.status == Status::Committed)
         );
     };
-    pay(&rig, 1..11);
-    rig.says(0, "backup early");
-    pay(&rig, 11..81);
-    rig.says(0, "backup late");
-    let directory = data::directory(rig.cluster.data(), NODES[0]);
+    pay(&cluster, 1..11);
+    cluster.says(0, "backup early");
+    pay(&cluster, 11..81);
+    cluster.says(0, "backup late");
+    let directory = data::directory(cluster.cluster.data(), NODES[0]);
     until("the rows are in files", || std::fs::read_dir(directory.join("history")).unwrap().count() >= 3);
     // Enough for one snapshot, and not for a second.
-    (0..18).for_each(|_| _ = rig.says(0, &format!("kv put padding {}", "x".repeat(60_000))));
-    until("the log begins at a snapshot", || rig.replica(NODES[0], 1).start.0 > 0);
-    pay(&rig, 81..91);
+    for _ in 0..18 {
+        cluster.says(0, &format!("kv put padding {}", "x".repeat(60_000)));
+    }
+    until("the log begins at a snapshot", || cluster.replica(NODES[0], 1).start.0 > 0);
+    pay(&cluster, 81..91);
     // The hole also takes the entry that only the damaged record shows as chosen.
-    rig.says(0, "kv put marker before");
-    rig.says(0, "kv put marker amid-the-log");
-    pay(&rig, 91..96);
+    cluster.says(0, "kv put marker before");
+    cluster.says(0, "kv put marker amid-the-log");
+    pay(&cluster, 91..96);
     // A retry, whose first outcome is in the files.
-    pay(&rig, 5..6);
-    pay(&rig, 96..101);
-    rig.settled();
-    rig.cluster.stop(&NODES[..1]).unwrap();
+    pay(&cluster, 5..6);
+    pay(&cluster, 96..101);
+    cluster.settled();
+    cluster.cluster.stop(&NODES[..1]).unwrap();
 
     let mut runs = 0;
     let mut collect = || {
         runs += 1;
-        (format!("out{runs}"), rig.says(0, &format!("backup recover collect --data data/n1 out{runs} --yes")))
+        (format!("out{runs}"), cluster.says(0, &format!("backup recover collect --data data/n1 out{runs} --yes")))
     };
     let payments = |out: &str, options: &str| {
-        rig.says(0, &format!("backup recover merge {out}{options} --yes"));
-        let changes = rig.says(0, &format!("changes --backup {out}/backup --output json"));
+        cluster.says(0, &format!("backup recover merge {out}{options} --yes"));
+        let changes = cluster.says(0, &format!("changes --backup {out}/backup --output json"));
         (1..=100u128).filter(|id| changes.contains(&format!("\"{:032x}\"", 1000 + id * 77 % 211))).count()
     };
     let files = |extension: &str| -> Vec<PathBuf> {
-        content(&directory).into_keys().filter(|path| path.extension().is_some_and(|it| it == extension)).collect()
+        content(&directory)
+            .into_keys()
+            .filter(|path| path.extension().is_some_and(|actual| actual == extension))
+            .collect()
     };
     let mut history = files("rows");
     history.retain(|path| path.starts_with(directory.join("snapshots")));
     let mut lost = Vec::new();
     for path in &history {
         flip(path, 9);
-        let (out, said) = collect();
-        if said.contains("g1 on n1 has lost 64 rows of postings, from 20") {
-            lost.push((out, said))
+        let (out, output) = collect();
+        if output.contains("g1 on n1 has lost 64 rows of postings, from 20") {
+            lost.push((out, output))
         } else {
-            assert_eq!(payments(&out, ""), 100, "an index is rebuilt: {said}")
+            assert_eq!(payments(&out, ""), 100, "an index is rebuilt: {output}")
         }
         flip(path, 9);
     }
-    let [(out, said)] = &lost[..] else { panic!("one of {history:?} has the rows: {lost:?}") };
-    assert!(history.len() >= 3 && said.contains("needs a damaged row"), "{said}");
+    let [(out, output)] = &lost[..] else { panic!("one of {history:?} has the rows: {lost:?}") };
+    assert!(history.len() >= 3 && output.contains("needs a damaged row"), "{output}");
     for options in ["", " --backup early"] {
-        rig.expect(
+        cluster.expect(
             2,
             &format!("backup recover merge {out}{options} --yes"),
             "rows of g1 are lost, and no backup has them",
         );
     }
     assert_eq!(payments(out, " --backup late"), 95, "everything before the retry");
-    let report = summary(&rig.scratch.0.join(out));
+    let report = summary(&cluster.scratch.0.join(out));
     assert!(report["lost_rows"][0]["count"] == 64 && report["groups"][0]["state"] == "stopped at damage", "{report}");
 
     // Without the dates of the index, the backup must reach the snapshot.
     for path in history.iter() {
         flip(path, std::fs::metadata(path).unwrap().len() - 12);
     }
-    rig.expect(2, &format!("backup recover merge {} --backup late --yes", collect().0), "no backup has them");
+    cluster.expect(2, &format!("backup recover merge {} --backup late --yes", collect().0), "no backup has them");
     for path in history.iter() {
         flip(path, std::fs::metadata(path).unwrap().len() - 12);
     }
 
-    let marker = |path: &PathBuf| std::fs::read(path).unwrap().windows(12).position(|it| it == b"amid-the-log");
+    let marker = |path: &PathBuf| std::fs::read(path).unwrap().windows(12).position(|window| window == b"amid-the-log");
     let segments = files("segment");
     let (segment, offset) = segments.iter().find_map(|path| Some((path, marker(path)?))).unwrap();
     flip(segment, offset as u64);
-    let (out, said) = collect();
-    assert!(said.contains("of g1 on n1 is damaged"), "{said}");
+    let (out, output) = collect();
+    assert!(output.contains("of g1 on n1 is damaged"), "{output}");
     assert_eq!(payments(&out, ""), 90, "everything before the hole");
-    assert!(summary(&rig.scratch.0.join(out))["resend_from_us"].is_u64());
+    assert!(summary(&cluster.scratch.0.join(out))["resend_from_us"].is_u64());
 }

@@ -35,7 +35,7 @@ impl Rig {
         let transfers: Vec<Transfer> = (1..=LONG_HISTORY).map(|id| transfer(id, 2 - id % 2, 1 + id % 2, 1)).collect();
         let answers = self.block_on(self.client.transfers(&transfers, None));
         assert!(answers.iter().all(|answer| answer.status == Status::Committed));
-        transfers.into_iter().map(|it| (it, Status::Committed)).collect()
+        transfers.into_iter().map(|transfer| (transfer, Status::Committed)).collect()
     }
 
     /// Waits until a move of accounts out of g1 is in this phase.
@@ -43,14 +43,14 @@ impl Rig {
         until(&format!("a move of accounts in phase {phase:?}"), || {
             let leader = self.await_leader(G1, None);
             let found = self.try_ask(leader, G1, OperatorCall::Moves(NoArguments {}));
-            matches!(found, Some(OperatorAnswer::Moves(page)) if page.accounts.iter().any(|it| it.progress.phase == phase))
+            matches!(found, Some(OperatorAnswer::Moves(page)) if page.accounts.iter().any(|moving| moving.progress.phase == phase))
         });
     }
 
     /// The result of a command in JSON: the skipped accounts with their reasons, and the summary.
     fn skips(&self, status: i32, line: &str) -> (Vec<String>, Value) {
-        let said = self.says(status, &format!("{line} --output json"));
-        let mut rows = objects(&said.lines().filter(|it| it.starts_with('{')).collect::<Vec<_>>().join("\n"));
+        let output = self.says(status, &format!("{line} --output json"));
+        let mut rows = objects(&output.lines().filter(|line| line.starts_with('{')).collect::<Vec<_>>().join("\n"));
         let summary = rows.pop().unwrap();
         (rows.iter().map(|row| format!("{} {}", row["account"], row["skipped"]).replace('"', "")).collect(), summary)
     }
@@ -60,7 +60,8 @@ fn lines(accounts: RangeInclusive<u128>, groups: &str) -> String {
     accounts.map(|account| format!("{account} {groups}\n")).collect()
 }
 
-/// What clients have obtained before account 1 moves. Its balance is 9, of which 3 are held for the library, and 1 for the command line.
+/// What clients have obtained before account 1 moves. Its balance is 9, of which 3 are held for the library, and 1 for
+/// the command line.
 struct Before {
     token: SessionToken,
     cursor: Option<Cursor>,
@@ -87,56 +88,60 @@ impl Before {
         transfer(0xa000, 1, 2000, 1)
     }
 
-    fn take(rig: &Rig) -> Before {
-        let session = rig.client.session();
+    fn take(cluster: &Rig) -> Before {
+        let session = cluster.client.session();
         assert_eq!(
-            rig.block_on(session.transfer(Before::paid(), Level::Session, None)).unwrap().answer.status,
+            cluster.block_on(session.transfer(Before::paid(), Level::Session, None)).unwrap().answer.status,
             Status::Committed
         );
-        let cancelled = rig.block_on(rig.client.cancel(TxnId::from(&Before::cancelled()), None));
+        let cancelled = cluster.block_on(cluster.client.cancel(TxnId::from(&Before::cancelled()), None));
         assert_eq!(cancelled, Ok(Outcome::Rejected(Reason::Cancelled)));
         assert_eq!(
-            rig.block_on(rig.client.pend(Pend { transfer: Before::held(), timeout: None }, None)).status,
+            cluster.block_on(cluster.client.pend(Pend { transfer: Before::held(), timeout: None }, None)).status,
             Status::Committed
         );
-        rig.must_commit(hold(Before::second_hold()));
-        let clients = std::array::from_fn(|first| rig.connect(first, Some(PATIENCE)));
-        rig.expect(0, "balance 1 --session session", "9");
-        let listed = rig.says(0, "account statement ~1 --ledger 1 --limit 2");
+        cluster.must_commit(hold(Before::second_hold()));
+        let clients = std::array::from_fn(|first| cluster.connect(first, Some(PATIENCE)));
+        cluster.expect(0, "balance 1 --session session", "9");
+        let listed = cluster.says(0, "account statement ~1 --ledger 1 --limit 2");
         let printed = listed.split_once("--from ").unwrap().1.trim().to_owned();
-        Before { token: session.token(), cursor: page(rig, &rig.client, None, 2).1, clients, printed }
+        Before { token: session.token(), cursor: page(cluster, &cluster.client, None, 2).1, clients, printed }
     }
 
     /// Checks that all of it is still right. Returns the transfers that it has committed.
-    fn check(self, rig: &Rig) -> [Transfer; 3] {
+    fn check(self, cluster: &Rig) -> [Transfer; 3] {
         let Before { token, cursor, clients, printed } = self;
         let resumed = clients[0].resume(token).unwrap();
-        let account = || rig.block_on(resumed.read(AccountId(1), Level::Session, None)).unwrap().0.unwrap();
+        let account = || cluster.block_on(resumed.read(AccountId(1), Level::Session, None)).unwrap().0.unwrap();
         assert_eq!(account().balance().magnitude, 9);
-        let again = rig.block_on(clients[1].transfer(Before::paid(), None));
+        let again = cluster.block_on(clients[1].transfer(Before::paid(), None));
         assert_eq!((again.status, again.replayed), (Status::Committed, true));
-        let late = rig.block_on(clients[2].transfers(&[Before::cancelled(), transfer(10_004, 1, 2000, 7)], None));
+        let late = cluster.block_on(clients[2].transfers(&[Before::cancelled(), transfer(10_004, 1, 2000, 7)], None));
         assert_eq!([late[0].status, late[1].status], [Reason::Cancelled, Reason::ExceedsCredits].map(Status::Rejected));
-        assert_eq!(page(rig, &clients[3], cursor, 3).0, [3, 4, 5]);
+        assert_eq!(page(cluster, &clients[3], cursor, 3).0, [3, 4, 5]);
         let Transfer { id: pending, debit, credit, .. } = Before::held();
-        let states =
-            || rig.block_on(clients[4].find(pending, None)).unwrap().iter().map(|row| row.state).collect::<Vec<_>>();
+        let states = || {
+            cluster.block_on(clients[4].find(pending, None)).unwrap().iter().map(|row| row.state).collect::<Vec<_>>()
+        };
         assert_eq!(states(), [Some(PendingState::Open)]);
         let post = PostPending { id: TransferId(10_005), pending, debit, credit, ..PostPending::default() };
-        assert_eq!(rig.block_on(clients[5].post(post, None)).status, Status::Committed);
+        assert_eq!(cluster.block_on(clients[5].post(post, None)).status, Status::Committed);
         assert_eq!(states(), [Some(PendingState::Posted)]);
-        assert_eq!(rig.block_on(clients[6].read(AccountId(1), None)).account.unwrap().unwrap().balance().magnitude, 6);
+        assert_eq!(
+            cluster.block_on(clients[6].read(AccountId(1), None)).account.unwrap().unwrap().balance().magnitude,
+            6
+        );
         assert_eq!(clients[6].group_of(AccountId(1)), Some(GroupId(2)));
 
-        assert_eq!(rig.columns("balance 1 --session session", &["balance", "available"]), "6 5");
+        assert_eq!(cluster.columns("balance 1 --session session", &["balance", "available"]), "6 5");
         let retry = format!("transfer 1 2000 1 --id {:x}", Before::paid().id.0);
-        assert_eq!(rig.columns(&retry, &["outcome", "replayed"]), "committed true");
+        assert_eq!(cluster.columns(&retry, &["outcome", "replayed"]), "committed true");
         let entries = |options: &str| {
-            let said = rig.says(0, &format!("account statement ~1 --ledger 1 {options} --output json"));
-            serde_json::from_str::<Value>(&said).unwrap()["data"].as_array().unwrap().clone()
+            let output = cluster.says(0, &format!("account statement ~1 --ledger 1 {options} --output json"));
+            serde_json::from_str::<Value>(&output).unwrap()["data"].as_array().unwrap().clone()
         };
         assert_eq!(entries(&format!("--limit 1 --from {printed}")), entries("--limit 3")[2..]);
-        rig.must_commit(capture(0xa001, Before::second_hold(), None));
+        cluster.must_commit(capture(0xa001, Before::second_hold(), None));
         let posted = Transfer { id: TransferId(0xa001), ..Before::second_hold() };
         [Before::paid(), Transfer { id: post.id, ..Before::held() }, posted]
     }
@@ -144,24 +149,26 @@ impl Before {
 
 #[test]
 fn a_plan_is_applied_under_load_while_leaders_are_killed() {
-    let mut rig = Rig::by_range("a_plan_is_applied_under_load_while_leaders_are_killed");
-    let mut sent = rig.lengthen_history();
-    let before = Before::take(&rig);
-    let load =
-        Load::start(&mut rig, Plan { clients: 8, deadline: PATIENCE, spare: Some(AccountId(1)), ..Plan::default() });
-    rig.write("plan", lines(1..=600, "g1 g2") + &lines(3001..=3300, "g2 g3") + &lines(6001..=6300, "g3 g1"));
+    let mut cluster = Rig::by_range("a_plan_is_applied_under_load_while_leaders_are_killed");
+    let mut sent = cluster.lengthen_history();
+    let before = Before::take(&cluster);
+    let load = Load::start(
+        &mut cluster,
+        Plan { clients: 8, deadline: PATIENCE, spare: Some(AccountId(1)), ..Plan::default() },
+    );
+    cluster.write("plan", lines(1..=600, "g1 g2") + &lines(3001..=3300, "g2 g3") + &lines(6001..=6300, "g3 g1"));
     load.wait_committed(300);
 
-    let slow = rig.spawn("reshard apply plan --rate 1KiB --timeout 30s");
+    let slow = cluster.spawn("reshard apply plan --rate 1KiB --timeout 30s");
     for group in [G1, GroupId(2), GroupId(0)] {
-        rig.await_accounts(MovePhase::Copying);
-        let leader = rig.await_leader(group, None);
-        rig.cluster.kill(leader).unwrap();
-        rig.await_leader(group, Some(leader));
+        cluster.await_accounts(MovePhase::Copying);
+        let leader = cluster.await_leader(group, None);
+        cluster.cluster.kill(leader).unwrap();
+        cluster.await_leader(group, Some(leader));
         load.wait_committed(100);
-        rig.start_node(leader);
+        cluster.start_node(leader);
     }
-    rig.says(0, "reshard apply plan");
+    cluster.says(0, "reshard apply plan");
     let slow = slow.wait_with_output().unwrap();
     assert_eq!(ended(&slow, 0).0, "1200 accounts moved\n", "{}", text(&slow.stderr));
     load.wait_committed(300);
@@ -169,12 +176,12 @@ fn a_plan_is_applied_under_load_while_leaders_are_killed() {
     assert_no_errors(&answers);
 
     sent.extend(outcomes(&answers));
-    sent.extend(before.check(&rig).map(|transfer| (transfer, Status::Committed)));
-    rig.verify(&sent);
-    assert_eq!(rig.columns("group list", &["group", "accounts"]), "g1 2700, g2 3300, g3 3000");
-    assert_eq!(rig.says(0, "account list --ledger 1 --output json").lines().count(), 9000);
+    sent.extend(before.check(&cluster).map(|transfer| (transfer, Status::Committed)));
+    cluster.verify(&sent);
+    assert_eq!(cluster.columns("group list", &["group", "accounts"]), "g1 2700, g2 3300, g3 3000");
+    assert_eq!(cluster.says(0, "account list --ledger 1 --output json").lines().count(), 9000);
     let committed = sent.iter().filter(|(_, status)| *status == Status::Committed).count();
-    assert_eq!(rig.count_posted(with_code(1)), committed);
+    assert_eq!(cluster.count_posted(with_code(1)), committed);
 }
 
 /// Three groups of one node, each with two shards of 100 accounts.
@@ -191,93 +198,97 @@ fn small(name: &str, limits: &str) -> Rig {
 
 #[test]
 fn after_a_run_the_shell_plans_and_applies_and_every_command_finds_the_accounts() {
-    let rig = small("after_a_run_the_shell_plans_and_applies_and_every_command_finds_the_accounts", "");
+    let cluster = small("after_a_run_the_shell_plans_and_applies_and_every_command_finds_the_accounts", "");
     // Nine circles, each with an account in every group.
     let circle = |n: u32| format!("{n},{0},1\n{0},{1},1\n{1},{n},1\n", n + 200, n + 400);
-    rig.write("pay.csv", (0..90).map(|round| circle(round % 9 + 1)).collect::<String>());
+    cluster.write("pay.csv", (0..90).map(|round| circle(round % 9 + 1)).collect::<String>());
     let rows_across = |id: &str| {
         let rows = objects(
-            &ended(&rig.cli(&["run", "pay.csv", "--run-id", id, "--deadline", "60s", "--output", "json"]), 0).0,
+            &ended(&cluster.cli(&["run", "pay.csv", "--run-id", id, "--deadline", "60s", "--output", "json"]), 0).0,
         );
         rows.iter().filter(|row| row["groups"].as_array().is_some_and(|groups| groups.len() > 1)).count()
     };
-    rig.expect(0, "reshard plan plan", "There are no transactions in that period");
-    rig.expect(0, "reshard apply plan", "0 accounts moved");
+    cluster.expect(0, "reshard plan plan", "There are no transactions in that period");
+    cluster.expect(0, "reshard apply plan", "0 accounts moved");
     assert_eq!(rows_across("first"), 270);
-    rig.expect(
+    cluster.expect(
         0,
         "reshard plan plan --from pay.csv",
         "100 % now, 0 % afterwards (on 270 transactions). plan has 18 moves.",
     );
 
-    let (out, _) =
-        ended(&told(&rig, &rig.scratch, &[], b"reshard plan plan\nreshard apply plan\nreshard apply plan\n"), 0);
+    let (out, _) = ended(
+        &told(&cluster, &cluster.scratch, &[], b"reshard plan plan\nreshard apply plan\nreshard apply plan\n"),
+        0,
+    );
     let planned = "Across groups: 100 % now, 0 % afterwards (on 90 later transactions). plan has 18 moves.";
     assert_eq!(out, format!("{planned}\n18 accounts moved\n0 accounts moved, 18 already in place\n"));
     assert_eq!(rows_across("second"), 0);
-    assert_eq!(rig.columns("reshard plan plan", &["moves", "sampled", "across_now"]), "0 540 0.0");
+    assert_eq!(cluster.columns("reshard plan plan", &["moves", "sampled", "across_now"]), "0 540 0.0");
 
-    rig.says(0, "account move 1,201,401 g3");
-    assert_eq!(rig.posted_at(1).len(), 40);
-    rig.expect(0, "transfer 1 201 5 --id 7 --level all", "committed");
-    rig.expect(0, "txn show --id 7 --account 1", "committed");
-    rig.expect(0, "txn show --id 7", "committed");
-    assert_eq!(rig.columns("balance 1 201", &["number", "balance"]), "1 9995, 201 10005");
-    rig.expect(0, "db n3", "10005");
-    assert!(!rig.says(0, "db n2").contains("10005"));
-    rig.expect(0, "log n3", "Update, 201, 10005>");
-    rig.expect(0, "cluster audit", "clean");
-    rig.expect(0, "group add g4 n1 --dry-run", "drachma reshard plan");
+    cluster.says(0, "account move 1,201,401 g3");
+    assert_eq!(cluster.posted_at(1).len(), 40);
+    cluster.expect(0, "transfer 1 201 5 --id 7 --level all", "committed");
+    cluster.expect(0, "txn show --id 7 --account 1", "committed");
+    cluster.expect(0, "txn show --id 7", "committed");
+    assert_eq!(cluster.columns("balance 1 201", &["number", "balance"]), "1 9995, 201 10005");
+    cluster.expect(0, "db n3", "10005");
+    assert!(!cluster.says(0, "db n2").contains("10005"));
+    cluster.expect(0, "log n3", "Update, 201, 10005>");
+    cluster.expect(0, "cluster audit", "clean");
+    cluster.expect(0, "group add g4 n1 --dry-run", "drachma reshard plan");
 }
 
 #[test]
 fn a_payment_at_its_payers_home_replays_after_a_move_and_needs_no_other_group() {
-    let mut rig = small("a_payment_at_its_payers_home_replays_after_a_move_and_needs_no_other_group", "");
+    let mut cluster = small("a_payment_at_its_payers_home_replays_after_a_move_and_needs_no_other_group", "");
     let name = |number: u32| format!("order-{number}@~1").parse::<TxnName>().unwrap();
-    let pay = |rig: &Rig, client: &Client, number| {
+    let pay = |cluster: &Rig, client: &Client, number| {
         let operations = vec![Operation::Transfer(transfer(0, 1, 201, 1))];
         let payment = Transaction::new(TransferId(0), Vec::new(), operations).named(name(number));
-        let answer = rig.block_on(client.transact(&payment, Some(PATIENCE)));
+        let answer = cluster.block_on(client.transact(&payment, Some(PATIENCE)));
         (answer.status, answer.replayed)
     };
-    assert_eq!(pay(&rig, &rig.client, 0), (Status::Committed, false));
+    assert_eq!(pay(&cluster, &cluster.client, 0), (Status::Committed, false));
     // Each has to find out about the move by itself.
-    let [payer, reader, canceller] = [0, 1, 2].map(|first| rig.connect(first, Some(PATIENCE)));
-    rig.write("plan", "1 g1 g2\n");
-    rig.says(0, "reshard apply plan");
+    let [payer, reader, canceller] = [0, 1, 2].map(|first| cluster.connect(first, Some(PATIENCE)));
+    cluster.write("plan", "1 g1 g2\n");
+    cluster.says(0, "reshard apply plan");
 
-    assert_eq!(pay(&rig, &payer, 0), (Status::Committed, true));
-    let read = rig.block_on(reader.query(&[Operation::Record(name(0).txn(&reader.map().map))], None)).unwrap();
-    assert!(matches!(&read[..], [Reply::Record(RecordReply::Found(it, _))] if it.name == name(0)), "{read:?}");
-    let cancelled = rig.block_on(Books::new(canceller).cancel(&name(0), None));
+    assert_eq!(pay(&cluster, &payer, 0), (Status::Committed, true));
+    let read = cluster.block_on(reader.query(&[Operation::Record(name(0).txn(&reader.map().map))], None)).unwrap();
+    assert!(matches!(&read[..], [Reply::Record(RecordReply::Found(stored, _))] if stored.name == name(0)), "{read:?}");
+    let cancelled = cluster.block_on(Books::new(canceller).cancel(&name(0), None));
     assert!(matches!(cancelled, Ok(Cancellation::AlreadyCommitted)), "{cancelled:?}");
 
     let others = [NodeId(1), NodeId(3)];
     for node in others.iter() {
-        rig.cluster.kill(*node).unwrap();
+        cluster.cluster.kill(*node).unwrap();
     }
     for number in 1..10 {
-        assert_eq!(pay(&rig, &payer, number), (Status::Committed, false));
+        assert_eq!(pay(&cluster, &payer, number), (Status::Committed, false));
     }
     for node in others.iter() {
-        rig.start_node(*node);
+        cluster.start_node(*node);
     }
-    assert_eq!(rig.columns("balance 1 201", &["number", "balance"]), "1 9990, 201 10010");
-    rig.expect(0, "cluster audit", "clean");
+    assert_eq!(cluster.columns("balance 1 201", &["number", "balance"]), "1 9990, 201 10010");
+    cluster.expect(0, "cluster audit", "clean");
 }
 
 #[test]
 fn lists_of_all_groups_and_the_audit_see_each_account_once_while_accounts_move() {
-    let rig = small("lists_of_all_groups_and_the_audit_see_each_account_once_while_accounts_move", "");
+    let cluster = small("lists_of_all_groups_and_the_audit_see_each_account_once_while_accounts_move", "");
     let paid: Vec<Transfer> = (1..=200).map(|id| transfer(id, id, id + 200, 1)).collect();
-    assert!(rig.block_on(rig.client.transfers(&paid, None)).iter().all(|it| it.status == Status::Committed));
-    let count = |line: &str| rig.columns(line, &["ledger"]).split(", ").count();
+    assert!(
+        cluster.block_on(cluster.client.transfers(&paid, None)).iter().all(|answer| answer.status == Status::Committed)
+    );
+    let count = |line: &str| cluster.columns(line, &["ledger"]).split(", ").count();
     for groups in ["g1 g3", "g3 g2", "g2 g1"] {
-        rig.write("plan", lines(1..=150, groups));
-        let mut moving = rig.spawn("reshard apply plan --timeout 30s");
+        cluster.write("plan", lines(1..=150, groups));
+        let mut moving = cluster.spawn("reshard apply plan --timeout 30s");
         until("the accounts have moved", || {
-            let audit = rig.spawn("cluster audit --timeout 30s");
-            assert_eq!((count("account list --ledger 1"), rig.count_posted(with_code(1))), (600, 200));
+            let audit = cluster.spawn("cluster audit --timeout 30s");
+            assert_eq!((count("account list --ledger 1"), cluster.count_posted(with_code(1))), (600, 200));
             ended(&audit.wait_with_output().unwrap(), 0);
             moving.try_wait().unwrap().is_some()
         });
@@ -287,7 +298,7 @@ fn lists_of_all_groups_and_the_audit_see_each_account_once_while_accounts_move()
 
 #[test]
 fn a_wrong_plan_is_refused_and_each_account_that_stays_is_named() {
-    let rig = small("a_wrong_plan_is_refused_and_each_account_that_stays_is_named", "accounts = 250");
+    let cluster = small("a_wrong_plan_is_refused_and_each_account_that_stays_is_named", "accounts = 250");
     for (plan, error) in [
         ("1 g1 g2\n2 g1 2", "plan:2:6: expected the account's new group"),
         ("1 g1 g2\n1 g1 g3", "plan:2:1: account 1 is already in line 1"),
@@ -296,72 +307,78 @@ fn a_wrong_plan_is_refused_and_each_account_that_stays_is_named() {
         ("1 g1 g2 s6", "plan:1:9: there is no shard s6"),
         ("601 g1 g2", "plan:1:1: 601 is outside the configured ranges"),
     ] {
-        rig.write("plan", plan);
-        rig.expect(2, "reshard apply plan", error);
+        cluster.write("plan", plan);
+        cluster.expect(2, "reshard apply plan", error);
     }
-    rig.write("pay.csv", "1,2,3\n4,five,6\n");
-    rig.expect(2, "reshard plan pay.csv", "pay.csv exists, and is no valid plan");
-    rig.expect(2, "reshard plan new --from pay.csv", "pay.csv:2:3: expected");
-    rig.expect(2, "reshard apply none", "none");
-    rig.expect(2, "account move 1 g4", "there is no group g4");
+    cluster.write("pay.csv", "1,2,3\n4,five,6\n");
+    cluster.expect(2, "reshard plan pay.csv", "pay.csv exists, and is no valid plan");
+    cluster.expect(2, "reshard plan new --from pay.csv", "pay.csv:2:3: expected");
+    cluster.expect(2, "reshard apply none", "none");
+    cluster.expect(2, "account move 1 g4", "there is no group g4");
 
-    rig.block_on(async {
-        let pend = |id| {
-            let client = rig.client.clone();
+    cluster.block_on(async {
+        let send_hold = |id| {
+            let client = cluster.client.clone();
             let transfer = transfer(id, 5, 6, 1);
             async move { client.pend(Pend { transfer, timeout: None }, None).await.status }
         };
         assert!(
-            (1..=2049).map(pend).collect::<JoinSet<_>>().join_all().await.iter().all(|it| *it == Status::Committed)
+            (1..=2049)
+                .map(send_hold)
+                .collect::<JoinSet<_>>()
+                .join_all()
+                .await
+                .iter()
+                .all(|status| *status == Status::Committed)
         );
     });
-    rig.expect(0, "account move 2 g3", "1 account moved");
-    rig.write("plan", "1 g1 g2\n2 g1 g2\n3 g1 g2 s0\n5 g1 g2\n201 g1 g2");
-    rig.expect(0, "reshard apply plan --dry-run", "1 account would move, 1 already in place, 3 skipped");
-    let (skips, summary) = rig.skips(1, "reshard apply plan");
+    cluster.expect(0, "account move 2 g3", "1 account moved");
+    cluster.write("plan", "1 g1 g2\n2 g1 g2\n3 g1 g2 s0\n5 g1 g2\n201 g1 g2");
+    cluster.expect(0, "reshard apply plan --dry-run", "1 account would move, 1 already in place, 3 skipped");
+    let (skips, summary) = cluster.skips(1, "reshard apply plan");
     assert_eq!(skips, ["2 elsewhere", "3 no_host", "5 too_many_holds"]);
     assert_eq!(summary.to_string(), r#"{"in_place":1,"moved":1,"skipped":3}"#);
 
-    rig.write("plan", lines(101..=200, "g1 g2") + "10 g1 g3");
-    let said = rig.says(1, "reshard apply plan");
-    assert!(said.contains("g2 has no room for it") && said.contains("1 account moved, 100 skipped"), "{said}");
-    assert_eq!(rig.columns("group list", &["group", "accounts"]), "g1 197, g2 201, g3 202");
-    rig.expect(0, "cluster audit", "clean");
+    cluster.write("plan", lines(101..=200, "g1 g2") + "10 g1 g3");
+    let output = cluster.says(1, "reshard apply plan");
+    assert!(output.contains("g2 has no room for it") && output.contains("1 account moved, 100 skipped"), "{output}");
+    assert_eq!(cluster.columns("group list", &["group", "accounts"]), "g1 197, g2 201, g3 202");
+    cluster.expect(0, "cluster audit", "clean");
 }
 
 #[test]
 fn pausing_and_cancelling_all_moves_include_the_plans_that_wait() {
-    let rig = small("pausing_and_cancelling_all_moves_include_the_plans_that_wait", "");
-    rig.lengthen_history();
-    rig.expect(0, "account move 1 g2 --rate 1KiB --detach", "1 account moving");
-    rig.expect(0, "account move 3 g2 --detach", "continues after event 1");
-    rig.expect(0, "reshard pause", "Event 2 is paused");
-    rig.expect(0, "reshard cancel", "Event 2 is cancelled");
-    assert_eq!(rig.columns("group list", &["group", "accounts"]), "g1 200, g2 200, g3 200");
+    let cluster = small("pausing_and_cancelling_all_moves_include_the_plans_that_wait", "");
+    cluster.lengthen_history();
+    cluster.expect(0, "account move 1 g2 --rate 1KiB --detach", "1 account moving");
+    cluster.expect(0, "account move 3 g2 --detach", "continues after event 1");
+    cluster.expect(0, "reshard pause", "Event 2 is paused");
+    cluster.expect(0, "reshard cancel", "Event 2 is cancelled");
+    assert_eq!(cluster.columns("group list", &["group", "accounts"]), "g1 200, g2 200, g3 200");
 }
 
 #[test]
 fn applying_a_plan_can_be_paused_cancelled_and_repeated_and_needs_its_target() {
-    let mut rig = small("applying_a_plan_can_be_paused_cancelled_and_repeated_and_needs_its_target", "");
-    rig.lengthen_history();
-    rig.write("plan", "1 g1 g2");
-    rig.expect(0, "reshard apply plan --rate 1KiB --detach", "1 account moving");
-    rig.expect(0, "reshard pause", "paused");
-    rig.await_accounts(MovePhase::Paused);
-    rig.expect(0, "status", "accounts to g2: paused");
-    rig.expect(0, "transfer 1 3 1", "committed");
-    rig.expect(1, "account move 1 g3 --direct", "it is in another move");
-    let resumed = rig.spawn("reshard apply plan --rate 1KiB --timeout 30s");
-    rig.await_accounts(MovePhase::Copying);
-    rig.expect(0, "reshard cancel", "cancelled");
+    let mut cluster = small("applying_a_plan_can_be_paused_cancelled_and_repeated_and_needs_its_target", "");
+    cluster.lengthen_history();
+    cluster.write("plan", "1 g1 g2");
+    cluster.expect(0, "reshard apply plan --rate 1KiB --detach", "1 account moving");
+    cluster.expect(0, "reshard pause", "paused");
+    cluster.await_accounts(MovePhase::Paused);
+    cluster.expect(0, "status", "accounts to g2: paused");
+    cluster.expect(0, "transfer 1 3 1", "committed");
+    cluster.expect(1, "account move 1 g3 --direct", "it is in another move");
+    let resumed = cluster.spawn("reshard apply plan --rate 1KiB --timeout 30s");
+    cluster.await_accounts(MovePhase::Copying);
+    cluster.expect(0, "reshard cancel", "cancelled");
     let (out, _) = ended(&resumed.wait_with_output().unwrap(), 1);
     assert!(out.contains("not_moved  cancelled by an operator"), "{out}");
-    assert_eq!(rig.columns("cluster events", &["kind", "state"]), "reshard failed");
+    assert_eq!(cluster.columns("cluster events", &["kind", "state"]), "reshard failed");
 
-    rig.cluster.kill(NodeId(2)).unwrap();
-    rig.expect(3, "reshard apply plan", "g2 has no leader");
-    rig.start_all();
-    rig.expect(0, "reshard apply plan", "1 account moved");
-    assert_eq!(rig.columns("group list", &["group", "accounts"]), "g1 199, g2 201, g3 200");
-    rig.expect(0, "cluster audit", "clean");
+    cluster.cluster.kill(NodeId(2)).unwrap();
+    cluster.expect(3, "reshard apply plan", "g2 has no leader");
+    cluster.start_all();
+    cluster.expect(0, "reshard apply plan", "1 account moved");
+    assert_eq!(cluster.columns("group list", &["group", "accounts"]), "g1 199, g2 201, g3 200");
+    cluster.expect(0, "cluster audit", "clean");
 }

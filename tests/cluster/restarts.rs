@@ -11,37 +11,37 @@ use crate::support::{Rig, setting, transfer};
 
 #[test]
 fn a_cluster_that_is_killed_whole_comes_back_with_all_it_acknowledged() {
-    let mut rig = Rig::by_range("a_cluster_that_is_killed_whole_comes_back_with_all_it_acknowledged");
+    let mut cluster = Rig::by_range("a_cluster_that_is_killed_whole_comes_back_with_all_it_acknowledged");
     let rounds = setting("DRACHMA_ROUNDS", 5);
     let began = Instant::now();
     let mut sent = Vec::new();
     for round in 1..=rounds {
-        let load = Load::start(&mut rig, Plan::default());
-        load.wait_committed(1 + rig.rng.below(400) as usize);
-        kill_all(&mut rig);
+        let load = Load::start(&mut cluster, Plan::default());
+        load.wait_committed(1 + cluster.rng.below(400) as usize);
+        kill_all(&mut cluster);
         let down = Instant::now();
-        rig.start_all();
+        cluster.start_all();
         println!("round {round} of {rounds}: up again after {:?}", down.elapsed());
-        load.wait_committed(1 + rig.rng.below(100) as usize);
+        load.wait_committed(1 + cluster.rng.below(100) as usize);
         sent.extend(outcomes(&load.stop()));
         if round == rounds || round % 10 == 0 {
-            rig.verify(&sent);
+            cluster.verify(&sent);
         }
     }
     println!("{rounds} rounds took {:?}", began.elapsed());
 }
 
 /// One node after the other, in random order, up to 20 ms apart. In every second round all at once.
-fn kill_all(rig: &mut Rig) {
-    let mut nodes = rig.nodes();
-    let at_once = rig.rng.chance(50);
+fn kill_all(cluster: &mut Rig) {
+    let mut nodes = cluster.nodes();
+    let at_once = cluster.rng.chance(50);
     while !nodes.is_empty() {
-        let node = nodes.swap_remove(rig.rng.below(nodes.len() as u64) as usize);
+        let node = nodes.swap_remove(cluster.rng.below(nodes.len() as u64) as usize);
         if !at_once {
             // A random delay; nothing is waited for here.
-            std::thread::sleep(Duration::from_micros(rig.rng.below(20_000)));
+            std::thread::sleep(Duration::from_micros(cluster.rng.below(20_000)));
         }
-        rig.cluster.kill(node).unwrap();
+        cluster.cluster.kill(node).unwrap();
     }
 }
 
@@ -49,36 +49,36 @@ fn kill_all(rig: &mut Rig) {
 /// nodes.
 #[test]
 fn a_client_that_restarts_with_the_same_ids_gets_the_same_answers() {
-    let mut rig = Rig::by_range("a_client_that_restarts_with_the_same_ids_gets_the_same_answers");
+    let mut cluster = Rig::by_range("a_client_that_restarts_with_the_same_ids_gets_the_same_answers");
     let key = |text: &str| Key::new(text.to_owned()).unwrap();
     let add = |text| Operation::Add(Add { key: key(text), delta: 1 });
-    let poor = transfer(rig.rng.next_u128(), 1, 3001, 11);
-    let rich = transfer(rig.rng.next_u128(), 1, 3001, 3);
+    let poor = transfer(cluster.rng.next_u128(), 1, 3001, 11);
+    let rich = transfer(cluster.rng.next_u128(), 1, 3001, 3);
     let one = Transaction::new(TransferId(71), Vec::new(), vec![add("a"), add("b"), add("c")]);
     let mut answers = Vec::new();
     let mut sent = Vec::new();
     for round in 0..3 {
-        let client = rig.connect(round, Some(crate::support::PATIENCE));
-        let moved = [poor, rich].map(|moving| rig.block_on(client.transfer(moving, None)));
-        let done = rig.block_on(client.transact(&one, None));
+        let client = cluster.connect(round, Some(crate::support::PATIENCE));
+        let moved = [poor, rich].map(|moving| cluster.block_on(client.transfer(moving, None)));
+        let done = cluster.block_on(client.transact(&one, None));
         assert!(moved.iter().all(|answer| round == 0 || answer.replayed), "{moved:?}");
         assert_eq!(done.replayed, round > 0, "{done:?}");
         answers.push((moved.map(|answer| answer.status), done.status, done.replies));
         if round == 0 {
             sent.extend([poor, rich].into_iter().zip(moved.map(|answer| answer.status)));
             // One leader of each group is killed and restarted.
-            for group in rig.groups() {
-                let leader = rig.await_leader(group, None);
-                rig.cluster.kill(leader).unwrap();
-                rig.await_leader(group, Some(leader));
-                rig.start_node(leader);
+            for group in cluster.groups() {
+                let leader = cluster.await_leader(group, None);
+                cluster.cluster.kill(leader).unwrap();
+                cluster.await_leader(group, Some(leader));
+                cluster.start_node(leader);
             }
         } else {
-            kill_all(&mut rig);
-            rig.start_all();
+            kill_all(&mut cluster);
+            cluster.start_all();
         }
     }
     assert_eq!(answers[0].0, [Status::Rejected(Reason::ExceedsCredits), Status::Committed]);
     assert!(answers[0].2.is_some() && answers.iter().all(|answer| *answer == answers[0]), "{answers:?}");
-    rig.verify(&sent);
+    cluster.verify(&sent);
 }

@@ -27,22 +27,22 @@ const READS: [&str; 6] =
     ["balance 1", "balance 1001", "balance 3", "balance 2000", "balance alice --ledger EUR", "kv get greeting"];
 
 /// Does what a run does before it is killed between two commits: all copies are complete, and the first shard serves.
-fn interrupted(rig: &mut Rig, url: &str, cut: Timestamp) {
-    let backup = rig.block_on(Backup::open(url, None)).unwrap();
+fn interrupted(cluster: &mut Rig, url: &str, cut: Timestamp) {
+    let backup = cluster.block_on(Backup::open(url, None)).unwrap();
     let mut restore = Restore::new(&backup.origin().layout, cut);
     let replay = backup.replay(cut, false, async |transaction, books| {
         restore.add(transaction, books);
         Ok::<(), drachma_backup::Error>(())
     });
-    let books = rig.block_on(replay).unwrap();
+    let books = cluster.block_on(replay).unwrap();
     for tables in restore.tables(&books) {
         restore.seal(tables).unwrap();
     }
-    let map = rig.cluster.settings().shard_map();
-    let leaders = [rig.leader(1), rig.leader(2)];
+    let map = cluster.cluster.settings().shard_map();
+    let leaders = [cluster.leader(1), cluster.leader(2)];
     let send = |shard: ShardId, message| {
         let group = map.owner(shard).0;
-        rig.ask(leaders[usize::from(group) - 1], group, OperatorCall::Restore(RestoreCall::new(&message)));
+        cluster.ask(leaders[usize::from(group) - 1], group, OperatorCall::Restore(RestoreCall::new(&message)));
     };
     for piece in restore.pieces() {
         let shard = piece.stream.id.shard;
@@ -54,19 +54,19 @@ fn interrupted(rig: &mut Rig, url: &str, cut: Timestamp) {
 
 /// The last transaction of the backup has the name `late`.
 fn every_option_finds_its_cut(old: &Rig, url: &str) {
-    let said = old.says(0, &format!("changes --backup {url} --from 2001-01-01 --output json"));
-    let all = super::shell::objects(&said);
-    let [.., previous, late] = &all[..] else { panic!("{said}") };
+    let output = old.says(0, &format!("changes --backup {url} --from 2001-01-01 --output json"));
+    let all = super::shell::objects(&output);
+    let [.., previous, late] = &all[..] else { panic!("{output}") };
     let [before, after, date, id] =
-        [&previous["cursor"], &late["cursor"], &late["date"], &late["id"]].map(|it| it.as_str().unwrap());
+        [&previous["cursor"], &late["cursor"], &late["date"], &late["id"]].map(|value| value.as_str().unwrap());
     for (options, dropped) in [
         (format!("--at {date}"), 1),
         (format!("--before {id}"), 1),
         (format!("--cursor {before}"), 1),
         (format!("--cursor {after}"), 0),
     ] {
-        let said = old.says(0, &format!("backup restore {url} {options} --prepare cut.toml --output json"));
-        let report = super::shell::objects(said.lines().next().unwrap()).remove(0);
+        let output = old.says(0, &format!("backup restore {url} {options} --prepare cut.toml --output json"));
+        let report = super::shell::objects(output.lines().next().unwrap()).remove(0);
         assert_eq!(
             report["transactions"].to_string().trim_matches('"'),
             (all.len() - dropped).to_string(),

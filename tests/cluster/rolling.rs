@@ -29,9 +29,9 @@ impl Up {
         scratch.file("cluster.toml", &ports.settings().to_toml());
         let process = command(&scratch.0, &["up", "--output", "json"]).stdout(Stdio::piped()).spawn().unwrap();
         let mut up = Up { process, _ports: ports, scratch };
-        let mut said = String::new();
-        BufReader::new(up.process.stdout.take().unwrap()).read_line(&mut said).unwrap();
-        assert!(said.contains("ready_ms"), "{said}");
+        let mut output = String::new();
+        BufReader::new(up.process.stdout.take().unwrap()).read_line(&mut output).unwrap();
+        assert!(output.contains("ready_ms"), "{output}");
         up
     }
 
@@ -56,9 +56,9 @@ impl Up {
     #[track_caller]
     fn refused(&self, status: i32, words: &[&str], part: &str, changed: &[u16]) {
         let before = self.pids();
-        let (_, said) = self.run(status, &[&["cluster", "rolling-restart"][..], words].concat());
-        assert!(said.contains(part), "{words:?}: no `{part}` in: {said}");
-        assert_eq!(self.changed(&before), changed, "{words:?}: {said}");
+        let (_, output) = self.run(status, &[&["cluster", "rolling-restart"][..], words].concat());
+        assert!(output.contains(part), "{words:?}: no `{part}` in: {output}");
+        assert_eq!(self.changed(&before), changed, "{words:?}: {output}");
     }
 
     /// Writes an executable shell script, and returns its path.
@@ -154,8 +154,8 @@ fn a_program_that_is_too_old_for_the_data_stops_no_node_and_gets_no_replica() {
         "node drain n1 --to n2",
         "node mark n2 --spare",
     ] {
-        let (_, said) = up.run(1, &change.split(' ').collect::<Vec<_>>());
-        assert!(said.contains("is unknown to n2"), "{change}: {said}");
+        let (_, output) = up.run(1, &change.split(' ').collect::<Vec<_>>());
+        assert!(output.contains("is unknown to n2"), "{change}: {output}");
     }
     let log = std::fs::read_to_string(up.scratch.0.join("data/n2.log")).unwrap();
     assert!(log.contains("n2 can take no replica until it is upgraded"), "{log}");
@@ -163,8 +163,8 @@ fn a_program_that_is_too_old_for_the_data_stops_no_node_and_gets_no_replica() {
     // A command that chooses nodes passes over the old one.
     up.run(0, &["up", "--join", "n3"]);
     up.restart(&["n3", "--binary", &new]);
-    let (plan, said) = up.run(0, &["node", "drain", "n1", "--dry-run"]);
-    let plan = format!("{plan:?}{said}");
+    let (plan, output) = up.run(0, &["node", "drain", "n1", "--dry-run"]);
+    let plan = format!("{plan:?}{output}");
     assert!(plan.contains("n3") && !plan.contains("n2"), "{plan}");
 }
 
@@ -178,7 +178,7 @@ fn a_node_is_found_by_its_lock_if_no_pid_file_names_it() {
     let mut by_hand = Running(node.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap());
     let mut lines = BufReader::new(by_hand.0.stdout.as_mut().unwrap()).lines();
     assert!(lines.any(|line| line.unwrap().starts_with("ready n2")), "the previous process still runs");
-    let (_, said) = up.run(2, &["group", "member", "replace-disk", "n2", "--discard"]);
-    assert!(said.contains("n2 is running"), "{said}");
+    let (_, output) = up.run(2, &["group", "member", "replace-disk", "n2", "--discard"]);
+    assert!(output.contains("n2 is running"), "{output}");
     assert!(!up.scratch.0.join("data/n2.discarded-1").exists());
 }

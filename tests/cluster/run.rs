@@ -50,11 +50,11 @@ fn assert_exit(output: &Output, code: i32) {
 
 /// Refused before anything is started or sent: exit status 2, nothing on standard output.
 #[track_caller]
-fn assert_refused(arguments: &[&str], said: &str) {
+fn assert_refused(arguments: &[&str], printed: &str) {
     let output = run(arguments);
     assert_exit(&output, 2);
     assert!(output.stdout.is_empty(), "{:?}", lines(&output));
-    assert!(stderr(&output).contains(said), "{}", stderr(&output));
+    assert!(stderr(&output).contains(printed), "{}", stderr(&output));
 }
 
 #[test]
@@ -66,8 +66,8 @@ fn an_unreadable_row_is_named_and_nothing_is_started() {
     assert_refused(&["--embedded", &file], &format!("{file}:1:3: expected a node of the configuration"));
     assert_refused(&["--embedded", &scratch.path("absent.csv")], "absent.csv: No such file");
     let file = scratch.file("chain.csv", "1,\"VOID(1, 1, 2) + VOID(1, 1, 2)\",\n");
-    let said = format!("{file}:1:4: expected no chains in a scenario");
-    assert_refused(&["--embedded", &file], &said);
+    let output = format!("{file}:1:4: expected no chains in a scenario");
+    assert_refused(&["--embedded", &file], &output);
     let file = scratch.file("columns.csv", "from,to,note,amount\n1,2,3,4\n");
     assert_refused(&["--embedded", &file], &format!("{file}:1:9: expected a column of payments"));
     let file = scratch.file("cents.csv", "from,to,amount\n1,2,3\n1,2,4.00\n");
@@ -91,8 +91,8 @@ fn payments_are_made_once_whoever_reads_and_however_they_are_ordered() {
     drop(reader);
     let output = run(&pay).stdout(writer).output().expect("the binary runs");
     assert_exit(&output, 0);
-    let said = stderr(&output);
-    assert!(said.contains(r#""run_id":"january","rows":300,"outcomes":{"committed":300}"#), "{said}");
+    let printed = stderr(&output);
+    assert!(printed.contains(r#""run_id":"january","rows":300,"outcomes":{"committed":300}"#), "{printed}");
 
     let pay: String = (1..=300).rev().map(|n| format!("1;{};{n}\r\n", n + 500)).collect();
     let output = run(&format!("\u{feff}Amount;Payee;Payer\r\n4;1000;999\r\n{pay}")).output().expect("the binary runs");
@@ -163,8 +163,8 @@ fn a_difference_from_the_expectation_is_exit_status_1() {
     let file = scratch.file("f.csv", "1,2,1\n2,3,1\n");
     let output = run(&["--embedded", "--expect", &expected, &file]);
     assert_exit(&output, 1);
-    let said = stderr(&output);
-    assert!(said.contains("row 1 `2,3,1`: outcome is committed, expected rejected"), "{said}");
+    let printed = stderr(&output);
+    assert!(printed.contains("row 1 `2,3,1`: outcome is committed, expected rejected"), "{printed}");
 }
 
 #[test]
@@ -354,16 +354,16 @@ fn the_shell_follows_isolated_sets_and_exit_skips_the_rest() {
 
 #[test]
 fn payments_that_met_an_outage_are_paid_by_repeating_the_run() {
-    let mut rig =
+    let mut cluster =
         Rig::start("payments_that_met_an_outage_are_paid_by_repeating_the_run", &configuration(2, &[&[1], &[2]]));
     let scratch = Scratch::new("outage");
     let file = scratch.file("pay.csv", "1,2,1\n1001,1002,1\n");
-    rig.cluster.kill(NodeId(2)).unwrap();
+    cluster.cluster.kill(NodeId(2)).unwrap();
     // Under a new run id it starts even if its manifest belongs to the stopped group.
-    rig.expect(3, &format!("run {file} --deadline 2s"), "to pay the open rows");
-    rig.expect(3, &format!("run {file} --run-id january --deadline 2s"), "repeat the run with --run-id january");
-    rig.says(3, "node ping");
-    rig.start_node(NodeId(2));
-    rig.expect(0, &format!("run {file} --run-id january --deadline 60s"), "2 committed");
-    rig.expect(2, &format!("run {file} --history {file}"), "would overwrite");
+    cluster.expect(3, &format!("run {file} --deadline 2s"), "to pay the open rows");
+    cluster.expect(3, &format!("run {file} --run-id january --deadline 2s"), "repeat the run with --run-id january");
+    cluster.says(3, "node ping");
+    cluster.start_node(NodeId(2));
+    cluster.expect(0, &format!("run {file} --run-id january --deadline 60s"), "2 committed");
+    cluster.expect(2, &format!("run {file} --history {file}"), "would overwrite");
 }

@@ -24,22 +24,23 @@ chaos = { allowed = true, small_tables = true }
 const HEALTH: &str = "cluster health --ignore disk_low";
 const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 
-fn directory(rig: &Rig, node: NodeId) -> PathBuf {
-    rig.cluster.data().join(node.to_string())
+fn directory(cluster: &Rig, node: NodeId) -> PathBuf {
+    cluster.cluster.data().join(node.to_string())
 }
 
 /// The entries of a directory whose names begin and end like this, in order.
 pub(crate) fn named(directory: &Path, start: &str, end: &str) -> Vec<PathBuf> {
     let names = fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.file_name());
     let fits = |name: &String| name.starts_with(start) && name.ends_with(end);
-    let mut paths: Vec<_> = names.flat_map(|it| it.into_string()).filter(fits).map(|it| directory.join(it)).collect();
+    let mut paths: Vec<_> =
+        names.flat_map(|name| name.into_string()).filter(fits).map(|name| directory.join(name)).collect();
     paths.sort();
     paths
 }
 
 /// The history files that g1's newest snapshot links.
-pub(crate) fn history(rig: &Rig, node: NodeId) -> Vec<PathBuf> {
-    let linked = named(&directory(rig, node).join("snapshots"), "g1-", ".history");
+pub(crate) fn history(cluster: &Rig, node: NodeId) -> Vec<PathBuf> {
+    let linked = named(&directory(cluster, node).join("snapshots"), "g1-", ".history");
     let slot = |path: &PathBuf| path.file_stem()?.to_str()?.strip_prefix("g1-")?.parse::<u64>().ok();
     linked.into_iter().max_by_key(slot).map_or_else(Vec::new, |directory| named(&directory, "", ".rows"))
 }
@@ -62,105 +63,111 @@ fn repair(path: &Path, offset: u64) {
 }
 
 /// Gives a node a snapshot of each group, by damaging the segment that it is writing.
-fn repair_log(rig: &Rig, node: NodeId) {
-    let first = named(&directory(rig, node).join("segments"), "", ".segment").remove(0);
+fn repair_log(cluster: &Rig, node: NodeId) {
+    let first = named(&directory(cluster, node).join("segments"), "", ".segment").remove(0);
     flip(&first, 4_100);
     until("the damaged segment is deleted", || !first.exists());
 }
 
 #[test]
 fn every_kind_of_file_is_scrubbed_and_repaired_and_a_failing_disk_is_replaced() {
-    let mut rig = Rig::start("every_kind_of_file_is_scrubbed_and_repaired_and_a_failing_disk_is_replaced", CLUSTER);
-    let n1 = directory(&rig, NODES[0]);
-    let processes = NODES.map(|node| rig.pid(node));
+    let mut cluster = Rig::start("every_kind_of_file_is_scrubbed_and_repaired_and_a_failing_disk_is_replaced", CLUSTER);
+    let n1 = directory(&cluster, NODES[0]);
+    let processes = NODES.map(|node| cluster.pid(node));
     let sent: Vec<Transfer> = (1..=100).map(|id| transfer(id * 77 % 211, id % 10 + 1, (id + 1) % 10 + 1, 1)).collect();
-    let pay = |rig: &Rig, is_replayed: bool| {
-        let answers = rig.block_on(rig.client.transfers(&sent, Some(PATIENCE)));
-        assert!(answers.iter().all(|it| it.status == Status::Committed && (it.replayed || !is_replayed)));
+    let pay = |cluster: &Rig, is_replayed: bool| {
+        let answers = cluster.block_on(cluster.client.transfers(&sent, Some(PATIENCE)));
+        assert!(answers.iter().all(|answer| answer.status == Status::Committed && (answer.replayed || !is_replayed)));
     };
-    pay(&rig, false);
+    pay(&cluster, false);
     for node in NODES {
-        let files = || named(&directory(&rig, node).join("history"), "", ".rows").len();
-        until("the rows are in files", || files() >= 3 && directory(&rig, node).join("summary").exists());
-        // The raise of the level has ended the first segment, which may be deleted before the scrubber reads it.
-        repair_log(&rig, node);
-        repair_log(&rig, node);
+        let files = || named(&directory(&cluster, node).join("history"), "", ".rows").len();
+        until("the rows are in files", || files() >= 3 && directory(&cluster, node).join("summary").exists());
+        // Finalizing the upgrade has ended the first segment, which may be deleted before the scrubber reads it.
+        repair_log(&cluster, node);
+        repair_log(&cluster, node);
     }
-    let is_repaired = |said: &str| said.contains("healthy") && has_line(said, &["disk_damaged", "n1", "was repaired"]);
-    rig.await_output(HEALTH, is_repaired);
-    rig.expect(0, HEALTH, "disk damage was repaired");
-    rig.expect(0, "status", "disk damage was repaired");
-    assert!(rig.log(NODES[0]).lines().any(|line| line.contains("WARN") && line.contains("disk_damaged")));
+    let is_repaired =
+        |output: &str| output.contains("healthy") && has_line(output, &["disk_damaged", "n1", "was repaired"]);
+    cluster.await_output(HEALTH, is_repaired);
+    cluster.expect(0, HEALTH, "disk damage was repaired");
+    cluster.expect(0, "status", "disk damage was repaired");
+    assert!(cluster.log(NODES[0]).lines().any(|line| line.contains("WARN") && line.contains("disk_damaged")));
 
     for name in ["identity", "twins/identity", "map", "twins/map", "summary", "promises/g1"] {
         repair(&n1.join(name), 40);
     }
     for folder in ["snapshots", "twins"] {
-        until("a snapshot is complete", || rig.replica(NODES[0], 1).damage.open == 0);
+        until("a snapshot is complete", || cluster.replica(NODES[0], 1).damage.open == 0);
         repair(&named(&n1.join(folder), "g1-", ".snapshot").pop().unwrap(), 100);
     }
     // Rows, attributes and ids: first in their pages, then as missing files.
-    let damaged = history(&rig, NODES[0]);
+    let damaged = history(&cluster, NODES[0]);
     assert_eq!(damaged.len(), 3, "{damaged:?}");
     for path in damaged.iter() {
         flip(path, 9);
     }
     let is_whole = || {
-        let files = history(&rig, NODES[0]);
+        let files = history(&cluster, NODES[0]);
         let is_new = |file: &PathBuf| damaged.iter().all(|old| old.file_name() != file.file_name());
-        files.len() == 3 && files.iter().all(is_new) && rig.replica(NODES[0], 1).damage.open == 0
+        files.len() == 3 && files.iter().all(is_new) && cluster.replica(NODES[0], 1).damage.open == 0
     };
     until("the history is repaired", is_whole);
-    for path in history(&rig, NODES[0]).iter() {
+    for path in history(&cluster, NODES[0]).iter() {
         fs::remove_file(path).unwrap();
     }
     until("the history is back", is_whole);
-    pay(&rig, true);
+    pay(&cluster, true);
 
-    rig.await_output(HEALTH, |said| has_line(said, &["disk_failing", "n1"]));
-    rig.says(0, "cluster placement set report_every=200ms up_for=0s");
-    rig.await_output("status", |said| said.contains("n1 has a failing disk and is not replaced: there is no spare"));
-    rig.says(0, "node mark n4 --spare");
-    rig.await_output("cluster events", |said| {
-        has_line(said, &["replace", "done", "n1 has a failing disk", "spare n4"])
+    cluster.await_output(HEALTH, |output| has_line(output, &["disk_failing", "n1"]));
+    cluster.says(0, "cluster placement set report_every=200ms up_for=0s");
+    cluster.await_output("status", |output| {
+        output.contains("n1 has a failing disk and is not replaced: there is no spare")
     });
-    pay(&rig, true);
-    rig.expect(0, "cluster audit", "clean");
-    assert_eq!(NODES.map(|node| rig.pid(node)), processes, "no process has ended");
+    cluster.says(0, "node mark n4 --spare");
+    cluster.await_output("cluster events", |output| {
+        has_line(output, &["replace", "done", "n1 has a failing disk", "spare n4"])
+    });
+    pay(&cluster, true);
+    cluster.expect(0, "cluster audit", "clean");
+    assert_eq!(NODES.map(|node| cluster.pid(node)), processes, "no process has ended");
 
     // The check of a stopped node.
-    let check = format!("node disk check {}", directory(&rig, NODES[1]).display());
-    rig.expect(2, &check, "a running node checks its files itself");
-    rig.expect(2, &format!("node disk check {}", rig.cluster.data().display()), "not a data directory");
-    rig.cluster.kill_all(&rig.nodes()).unwrap();
-    for node in rig.nodes() {
-        rig.expect(0, &format!("node disk check {}", directory(&rig, node).display()), "no damage in");
+    let check = format!("node disk check {}", directory(&cluster, NODES[1]).display());
+    cluster.expect(2, &check, "a running node checks its files itself");
+    cluster.expect(2, &format!("node disk check {}", cluster.cluster.data().display()), "not a data directory");
+    cluster.cluster.kill_all(&cluster.nodes()).unwrap();
+    for node in cluster.nodes() {
+        cluster.expect(0, &format!("node disk check {}", directory(&cluster, node).display()), "no damage in");
     }
     let members = [NODES[1], NODES[2], NodeId(4)];
-    let rows = history(&rig, members[0]);
-    let twin = directory(&rig, members[0]).join("twins/map");
+    let rows = history(&cluster, members[0]);
+    let mirror = directory(&cluster, members[0]).join("twins/map");
     for path in rows.iter() {
         flip(path, 9);
     }
-    fs::remove_file(&twin).unwrap();
-    let before = content(&directory(&rig, members[0]));
-    let said = rig.says(1, &check);
-    assert!(rows.iter().all(|path| has_line(&said, &[path.to_str().unwrap(), "damaged page 0"])), "{said}");
-    assert!(said.contains(twin.to_str().unwrap()) && before == content(&directory(&rig, members[0])), "{said}");
-    rig.start_all();
-    until("n2 has repaired its history", || history(&rig, members[0]).iter().all(|path| !rows.contains(path)));
+    fs::remove_file(&mirror).unwrap();
+    let before = content(&directory(&cluster, members[0]));
+    let output = cluster.says(1, &check);
+    assert!(rows.iter().all(|path| has_line(&output, &[path.to_str().unwrap(), "damaged page 0"])), "{output}");
+    assert!(
+        output.contains(mirror.to_str().unwrap()) && before == content(&directory(&cluster, members[0])),
+        "{output}"
+    );
+    cluster.start_all();
+    until("n2 has repaired its history", || history(&cluster, members[0]).iter().all(|path| !rows.contains(path)));
 
     // The same rows on all replicas.
     for node in members {
-        if history(&rig, node).is_empty() {
-            repair_log(&rig, node);
+        if history(&cluster, node).is_empty() {
+            repair_log(&cluster, node);
         }
     }
-    rig.cluster.kill_all(&members).unwrap();
-    for path in members.iter().flat_map(|node| history(&rig, *node)) {
+    cluster.cluster.kill_all(&members).unwrap();
+    for path in members.iter().flat_map(|node| history(&cluster, *node)) {
         flip(&path, 9);
     }
-    rig.start_all();
-    rig.await_output(HEALTH, |said| has_line(said, &["data_lost", "g1", "no replica has a good copy of rows"]));
-    rig.expect(0, "balance 1", "1000");
+    cluster.start_all();
+    cluster.await_output(HEALTH, |output| has_line(output, &["data_lost", "g1", "no replica has a good copy of rows"]));
+    cluster.expect(0, "balance 1", "1000");
 }

@@ -11,9 +11,9 @@ use serde_json::Value;
 use crate::support::{PATIENCE, Rig, Scratch, command, text};
 
 /// A shell for this cluster. No file of the user is read or written.
-fn shell(rig: &Rig, home: &Scratch, arguments: &[&str]) -> Command {
+fn shell(cluster: &Rig, home: &Scratch, arguments: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_drachma"));
-    command.args(["shell", "--config"]).arg(rig.cluster.data().join("cluster.toml")).args(arguments);
+    command.args(["shell", "--config"]).arg(cluster.cluster.data().join("cluster.toml")).args(arguments);
     command
         .env_remove("DRACHMA_CONFIG")
         .env_remove("DRACHMA_ENDPOINTS")
@@ -24,8 +24,8 @@ fn shell(rig: &Rig, home: &Scratch, arguments: &[&str]) -> Command {
 }
 
 /// The output of a shell for these lines.
-pub(super) fn told(rig: &Rig, home: &Scratch, arguments: &[&str], lines: &[u8]) -> Output {
-    let mut command = shell(rig, home, &[&["--timeout", "30s"], arguments].concat());
+pub(super) fn told(cluster: &Rig, home: &Scratch, arguments: &[&str], lines: &[u8]) -> Output {
+    let mut command = shell(cluster, home, &[&["--timeout", "30s"], arguments].concat());
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().unwrap();
     // It may end before it has read everything.
@@ -48,28 +48,28 @@ pub(super) fn objects(out: &str) -> Vec<Value> {
 
 #[test]
 fn a_session_on_a_pipe_carries_out_its_lines_and_stops_at_the_first_error() {
-    let rig = Rig::by_range("a_session_on_a_pipe_carries_out_its_lines_and_stops_at_the_first_error");
+    let cluster = Rig::by_range("a_session_on_a_pipe_carries_out_its_lines_and_stops_at_the_first_error");
     let home = Scratch::new("shell-pipe");
-    bench_and_reshard_change_nothing(&rig, &home);
-    lines_and_options(&rig, &home);
-    errors(&rig, &home);
-    errors_as_json(&rig, &home);
-    values_over_several_lines(&rig, &home);
-    sessions(&rig, &home);
+    bench_and_reshard_change_nothing(&cluster, &home);
+    lines_and_options(&cluster, &home);
+    errors(&cluster, &home);
+    errors_as_json(&cluster, &home);
+    values_over_several_lines(&cluster, &home);
+    sessions(&cluster, &home);
     assert!(!home.0.join("drachma").exists(), "only what is typed has a history");
-    ended(&told(&rig, &home, &[], b"cluster audit\n"), 0);
+    ended(&told(&cluster, &home, &[], b"cluster audit\n"), 0);
 }
 
-fn bench_and_reshard_change_nothing(rig: &Rig, home: &Scratch) {
-    let (out, err) = ended(&told(rig, home, &[], b"bench\nreshard\n"), 0);
+fn bench_and_reshard_change_nothing(cluster: &Rig, home: &Scratch) {
+    let (out, err) = ended(&told(cluster, home, &[], b"bench\nreshard\n"), 0);
     assert!(out.contains("\nread ") && err.contains("only read"), "{out}{err}");
     assert!(out.contains("No transactions in the last 1h"), "{out}");
 }
 
-fn lines_and_options(rig: &Rig, home: &Scratch) {
+fn lines_and_options(cluster: &Rig, home: &Scratch) {
     let lines = b"# a comment, and a blank line\n\nkv put s/1 'a b' --id a1\nkv get s/1\n  kv get s/1 --output table\n\
         transfer 1 3001 2\naccess whoami\nexit\nfrobnicate\n";
-    let (out, err) = ended(&told(rig, home, &["--output", "json"], lines), 0);
+    let (out, err) = ended(&told(cluster, home, &["--output", "json"], lines), 0);
     // Each line ends with a report.
     let is_end = |line: &&str| line.starts_with("{\"line\":");
     let ends: Vec<&str> = out.lines().filter(is_end).collect();
@@ -79,11 +79,11 @@ fn lines_and_options(rig: &Rig, home: &Scratch) {
     assert_eq!((rows[1], rows[2]), ("{\"key\":\"s/1\",\"value\":\"a b\"}", "a b"), "{out}");
     assert!(rows[3].contains("committed") && rows[4].contains("roles"), "{out}");
     assert_eq!((rows.len(), err.as_str()), (5, ""));
-    let (out, _) = ended(&told(rig, home, &[], b"help\nhelp transfer\n"), 0);
+    let (out, _) = ended(&told(cluster, home, &[], b"help\nhelp transfer\n"), 0);
     assert!(out.contains("  balance ") && out.contains("  exit ") && out.contains("--level"), "{out}");
 }
 
-fn errors(rig: &Rig, home: &Scratch) {
+fn errors(cluster: &Rig, home: &Scratch) {
     // Wrong words, a rejection, a missing key: each has its status and line number, and nothing after it is executed.
     for (line, status, part) in [
         ("frobnicate", 2, "line 2: error: unrecognized subcommand 'frobnicate'"),
@@ -97,46 +97,46 @@ fn errors(rig: &Rig, home: &Scratch) {
         ("balance 1 --endpoints 127.0.0.1:1 --timeout 300ms", 3, "line 2: error: "),
     ] {
         let lines = format!("kv put e/1 before\n{line}\nkv put e/2 after\n");
-        let (out, err) = ended(&told(rig, home, &[], lines.as_bytes()), status);
+        let (out, err) = ended(&told(cluster, home, &[], lines.as_bytes()), status);
         assert!(err.contains(part) && !out.contains("e/2"), "{line}: {out}{err}");
-        ended(&told(rig, home, &[], b"kv get e/2\n"), 1);
+        ended(&told(cluster, home, &[], b"kv get e/2\n"), 1);
     }
     let lines = b"kv get no/such/key\nfrobnicate\n\xff\nkv put e/3 after\nkv get e/3\n";
-    let (out, err) = ended(&told(rig, home, &["--keep-going"], lines), 1);
+    let (out, err) = ended(&told(cluster, home, &["--keep-going"], lines), 1);
     assert!(out.ends_with("after\n"), "{out}");
     for part in ["line 1: error: key ", "line 2: error: unrec", "line 3: error: the line is not UTF-8"] {
         assert!(err.contains(part), "{err}");
     }
     let long = [b"kv put e/4 ", "x".repeat(1 << 20).as_bytes(), b"\nkv get e/3\n"].concat();
-    let (out, err) = ended(&told(rig, home, &["--keep-going"], &long), 2);
+    let (out, err) = ended(&told(cluster, home, &["--keep-going"], &long), 2);
     assert!(err.contains("line 1: error: the line has more than 1048576 bytes") && out == "after\n", "{out}{err}");
 }
 
 /// No inner line of a value runs as a command.
-fn values_over_several_lines(rig: &Rig, home: &Scratch) {
+fn values_over_several_lines(cluster: &Rig, home: &Scratch) {
     for (lines, value) in [
         ("kv put v/1 \"a\nkv put v/0 ran\nb\"", "a\nkv put v/0 ran\nb"),
         ("kv put v/1 'a\n\n# \"\nkv put v/0 ran\n'", "a\n\n# \"\nkv put v/0 ran\n"),
         ("kv put \\\nv/1 joined", "joined"),
     ] {
-        let (out, _) = ended(&told(rig, home, &["--keep-going"], format!("{lines}\nkv get v/1\n").as_bytes()), 0);
+        let (out, _) = ended(&told(cluster, home, &["--keep-going"], format!("{lines}\nkv get v/1\n").as_bytes()), 0);
         assert!(out.ends_with(&format!("\n{value}\n")), "{lines}: {out}");
     }
     let long = format!("kv put v/1 \"{}put v/0 ran\n\"\nfrobnicate\n", format!("{}\n", "x".repeat(1 << 19)).repeat(3));
-    let (_, err) = ended(&told(rig, home, &["--keep-going"], long.as_bytes()), 2);
+    let (_, err) = ended(&told(cluster, home, &["--keep-going"], long.as_bytes()), 2);
     assert!(err.contains("line 1: error: the line has more") && err.contains("line 6: error: unrec"), "{err}");
     for lines in [&b"kv put v/1 \"a\nkv put v/0 ran\n"[..], b"kv put v/1 \"a\n\xff\nkv put v/0 ran\n\"\n"] {
-        ended(&told(rig, home, &["--keep-going"], lines), 2);
+        ended(&told(cluster, home, &["--keep-going"], lines), 2);
     }
-    ended(&told(rig, home, &[], b"kv get v/0\n"), 1);
+    ended(&told(cluster, home, &[], b"kv get v/0\n"), 1);
 }
 
 /// Errors as JSON: the line, the problem, and what to do.
-fn errors_as_json(rig: &Rig, home: &Scratch) {
+fn errors_as_json(cluster: &Rig, home: &Scratch) {
     let lines =
         b"kv get no/such/key\nbalance x\nkv put $'\\377'\nbalance 9001\ncluster config check --config none.toml\ntransfer 1 2 999\n\
         kv put a\nkv get a --endpoints 127.0.0.1:1 --timeout 300ms\n";
-    let (out, err) = ended(&told(rig, home, &["--keep-going", "--output", "json"], lines), 1);
+    let (out, err) = ended(&told(cluster, home, &["--keep-going", "--output", "json"], lines), 1);
     let errors = objects(&err);
     for (line, status, part) in [
         (1, 1, "key no/such/key does not exist"),
@@ -157,44 +157,44 @@ fn errors_as_json(rig: &Rig, home: &Scratch) {
 }
 
 /// A session token for all commands, kept for the next session.
-fn sessions(rig: &Rig, home: &Scratch) {
+fn sessions(cluster: &Rig, home: &Scratch) {
     let file = home.0.join("token");
     let token = || std::fs::read_to_string(&file).unwrap();
-    ended(&told(rig, home, &["--session", "token"], b"kv put t/1 x\nkv get t/1\n"), 0);
+    ended(&told(cluster, home, &["--session", "token"], b"kv put t/1 x\nkv get t/1\n"), 0);
     let first = token();
-    ended(&told(rig, home, &["--session", "token"], b"kv mput t/1 y t/2 z\nkv get t/1\n"), 0);
+    ended(&told(cluster, home, &["--session", "token"], b"kv mput t/1 y t/2 z\nkv get t/1\n"), 0);
     assert_ne!(token(), first, "the session continues");
-    let (out, err) = ended(&told(rig, home, &["--level", "any"], b"kv get t/1 --level quorum\nkv get t/1\n"), 0);
+    let (out, err) = ended(&told(cluster, home, &["--level", "any"], b"kv get t/1 --level quorum\nkv get t/1\n"), 0);
     assert!(out.starts_with("y\n") && err.contains(" old") || err.contains("unknown"), "{out}{err}");
 }
 
 #[test]
 fn a_session_outlives_its_nodes() {
-    let mut rig = Rig::by_range("a_session_outlives_its_nodes");
+    let mut cluster = Rig::by_range("a_session_outlives_its_nodes");
     let home = Scratch::new("shell-nodes");
-    let mut command = shell(&rig, &home, &["--timeout", "30s", "--keep-going"]);
+    let mut command = shell(&cluster, &home, &["--timeout", "30s", "--keep-going"]);
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     let mut keys = child.stdin.take().unwrap();
     let mut out = child.stdout.take().unwrap();
     let mut answer = |line: &str, part: &str| {
         keys.write_all(line.as_bytes()).unwrap();
-        let mut told = String::new();
+        let mut reported = String::new();
         let mut byte = [0];
-        while !told.contains(part) {
-            assert_eq!(out.read(&mut byte).unwrap(), 1, "it ended: {told}");
-            told.push(char::from(byte[0]));
+        while !reported.contains(part) {
+            assert_eq!(out.read(&mut byte).unwrap(), 1, "it ended: {reported}");
+            reported.push(char::from(byte[0]));
         }
     };
     answer("kv put o/1 before\n", "committed");
-    for node in rig.nodes() {
-        rig.cluster.kill(node).unwrap();
+    for node in cluster.nodes() {
+        cluster.cluster.kill(node).unwrap();
     }
-    rig.start_all();
+    cluster.start_all();
     answer("kv get o/1\n", "before\n");
     answer("kv put o/1 after\n", "committed");
     drop(keys);
     assert_eq!(child.wait().unwrap().code(), Some(0));
-    rig.verify(&[]);
+    cluster.verify(&[]);
 }
 
 /// A user at a terminal.
@@ -260,47 +260,47 @@ fn at_terminal(inner: &Command, home: &Scratch) -> (Child, Hand) {
 fn ctrl_c_in_the_shell_of_a_run_ends_only_the_command() {
     let home = Scratch::new("shell-run");
     let rows = home.file("rows.csv", "1,2,3\n");
-    let (mut child, mut hand) = at_terminal(&command(&home.0, &["run", "--embedded", "--step", &rows]), &home);
-    hand.sees("drachma> ");
-    hand.types("log n1 --follow\r");
-    hand.sees("Commit>");
-    hand.types("\u{3}");
-    hand.sees("drachma> ");
-    hand.types("\r");
-    hand.sees("audit: clean");
-    assert_eq!(child.wait().unwrap().code(), Some(0), "{}", hand.shown);
+    let (mut child, mut user) = at_terminal(&command(&home.0, &["run", "--embedded", "--step", &rows]), &home);
+    user.sees("drachma> ");
+    user.types("log n1 --follow\r");
+    user.sees("Commit>");
+    user.types("\u{3}");
+    user.sees("drachma> ");
+    user.types("\r");
+    user.sees("audit: clean");
+    assert_eq!(child.wait().unwrap().code(), Some(0), "{}", user.shown);
 }
 
 #[test]
 fn a_person_edits_lines_drops_them_and_finds_them_again() {
-    let rig = Rig::by_range("a_person_edits_lines_drops_them_and_finds_them_again");
+    let cluster = Rig::by_range("a_person_edits_lines_drops_them_and_finds_them_again");
     let home = Scratch::new("shell-hand");
     for visit in [1, 2] {
-        let (mut child, mut hand) = at_terminal(&shell(&rig, &home, &["--timeout", "30s"]), &home);
-        hand.sees("drachma> ");
+        let (mut child, mut user) = at_terminal(&shell(&cluster, &home, &["--timeout", "30s"]), &home);
+        user.sees("drachma> ");
         if visit == 1 {
             // A cancelled line, a completed one, and a wrong one, after which the session continues.
-            hand.types("kv put h/1 dropped\u{3}");
-            hand.sees("drachma> ");
-            hand.types("bal\t1 2\r");
-            hand.sees("available");
-            hand.types("frobnicate\r");
-            hand.sees("unrecognized subcommand");
-            hand.sees("drachma> ");
-            hand.types("kv get h/1\r");
-            hand.sees("key h/1 does not exist");
-            hand.types("kv put h/2 typed\r");
-            hand.sees("committed");
+            user.types("kv put h/1 dropped\u{3}");
+            user.sees("drachma> ");
+            user.types("bal\t1 2\r");
+            user.sees("available");
+            user.types("frobnicate\r");
+            user.sees("unrecognized subcommand");
+            user.sees("drachma> ");
+            user.types("kv get h/1\r");
+            user.sees("key h/1 does not exist");
+            user.types("kv put h/2 typed\r");
+            user.sees("committed");
         } else {
             // The line before the last one of the previous session.
-            hand.types("\u{1b}[A\u{1b}[A\r");
-            hand.sees("key h/1 does not exist");
-            hand.types("kv get h/2\r");
-            hand.sees("typed\r\n");
+            user.types("\u{1b}[A\u{1b}[A\r");
+            user.sees("key h/1 does not exist");
+            user.types("kv get h/2\r");
+            user.sees("typed\r\n");
         }
-        hand.sees("drachma> ");
-        hand.types("\u{4}");
-        assert_eq!(child.wait().unwrap().code(), Some(0), "{}", hand.shown);
+        user.sees("drachma> ");
+        user.types("\u{4}");
+        assert_eq!(child.wait().unwrap().code(), Some(0), "{}", user.shown);
     }
     let mode = |path: &str| std::fs::metadata(home.0.join(path)).unwrap().permissions().mode() & 0o777;
     assert_eq!((mode("drachma"), mode("drachma/history")), (0o700, 0o600));

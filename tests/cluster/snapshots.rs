@@ -42,18 +42,18 @@ struct Batches {
 }
 
 impl Batches {
-    fn new(rig: &mut Rig) -> Batches {
-        Batches { rng: rig.rng.fork(), next: 1 << 100, sent: Vec::new() }
+    fn new(cluster: &mut Rig) -> Batches {
+        Batches { rng: cluster.rng.fork(), next: 1 << 100, sent: Vec::new() }
     }
 
     /// Sends batches between accounts of g1 until its log has grown by this many bytes.
-    fn fill(&mut self, rig: &Rig, bytes: usize) {
+    fn fill(&mut self, cluster: &Rig, bytes: usize) {
         const BATCH: usize = 2000;
         let mut logged = 0;
         while logged < bytes {
             let batch: Vec<Transfer> = (0..BATCH).map(|_| self.draw()).collect();
             logged += to_vec(&batch).len();
-            let answers = rig.block_on(rig.client.transfers(&batch, Some(PATIENCE)));
+            let answers = cluster.block_on(cluster.client.transfers(&batch, Some(PATIENCE)));
             self.sent.extend(batch.into_iter().zip(answers).map(|(transfer, answer)| (transfer, answer.status)));
         }
     }
@@ -66,8 +66,8 @@ impl Batches {
 }
 
 /// The complete snapshots of a node's data groups, by the slots in their names.
-fn snapshots(rig: &Rig, node: NodeId) -> Vec<(u64, PathBuf)> {
-    let directory = rig.cluster.data().join(format!("{node}/snapshots"));
+fn snapshots(cluster: &Rig, node: NodeId) -> Vec<(u64, PathBuf)> {
+    let directory = cluster.cluster.data().join(format!("{node}/snapshots"));
     let names = std::fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
     let slot = |path: &Path| path.file_name()?.to_str()?.strip_suffix(".snapshot")?.rsplit('-').next()?.parse().ok();
     let is_of_data = |path: &PathBuf| !path.file_name().unwrap().to_string_lossy().starts_with("g0-");
@@ -78,8 +78,8 @@ fn twin_of(snapshot: &Path) -> PathBuf {
     snapshot.parent().unwrap().with_file_name("twins").join(snapshot.file_name().unwrap())
 }
 
-fn first_segment(rig: &Rig, node: NodeId) -> u32 {
-    let directory = rig.cluster.data().join(format!("{node}/segments"));
+fn first_segment(cluster: &Rig, node: NodeId) -> u32 {
+    let directory = cluster.cluster.data().join(format!("{node}/segments"));
     let names = std::fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
     names.filter_map(|name| name.strip_suffix(".segment")?.parse().ok()).min().unwrap()
 }
@@ -87,139 +87,139 @@ fn first_segment(rig: &Rig, node: NodeId) -> u32 {
 #[test]
 #[ignore = "slow: ./check.sh slow-clusters"]
 fn snapshots_bound_the_log_and_everything_comes_back() {
-    let mut rig = start("snapshots_bound_the_log_and_everything_comes_back");
-    let mut batches = Batches::new(&mut rig);
-    batches.fill(&rig, 8 << 20);
-    for node in rig.members(G1) {
-        rig.until("the log is cut", || !snapshots(&rig, node).is_empty() && first_segment(&rig, node) > 2);
+    let mut cluster = start("snapshots_bound_the_log_and_everything_comes_back");
+    let mut batches = Batches::new(&mut cluster);
+    batches.fill(&cluster, 8 << 20);
+    for node in cluster.members(G1) {
+        cluster.until("the log is cut", || !snapshots(&cluster, node).is_empty() && first_segment(&cluster, node) > 2);
     }
-    let leader = rig.await_leader(G1, None);
-    log_tells_what_is_left(&rig, leader);
-    for node in rig.nodes() {
-        rig.cluster.kill(node).unwrap();
+    let leader = cluster.await_leader(G1, None);
+    log_tells_what_is_left(&cluster, leader);
+    for node in cluster.nodes() {
+        cluster.cluster.kill(node).unwrap();
     }
-    rig.verify(&batches.sent);
+    cluster.verify(&batches.sent);
     // Old results are remembered: nothing is executed twice.
     let (again, _) = batches.sent[7];
-    let answer = rig.block_on(rig.client.transfer(again, Some(PATIENCE)));
+    let answer = cluster.block_on(cluster.client.transfer(again, Some(PATIENCE)));
     assert_eq!((answer.status, answer.replayed), (Status::Committed, true));
-    let nodes = rig.nodes();
-    rig.cluster.stop(&nodes).unwrap();
-    rig.verify(&batches.sent);
+    let nodes = cluster.nodes();
+    cluster.cluster.stop(&nodes).unwrap();
+    cluster.verify(&batches.sent);
 }
 
 /// The command line reports where the remaining log begins.
-fn log_tells_what_is_left(rig: &Rig, leader: NodeId) {
+fn log_tells_what_is_left(cluster: &Rig, leader: NodeId) {
     let call = OperatorCall::Log(PageCall { from: 0, limit: 10 });
-    let OperatorAnswer::Log(page) = rig.ask(leader, G1.0, call) else { panic!("no page") };
+    let OperatorAnswer::Log(page) = cluster.ask(leader, G1.0, call) else { panic!("no page") };
     assert!(page.from.0 > 0 && !page.entries.is_empty(), "{:?} of {:?}", page.from, page.chosen);
-    let output = rig.cli(&["log", &leader.to_string()]);
-    let said = text(&output.stderr);
-    assert!(said.contains("from slot ") && said.contains("snapshot"), "{said}");
+    let output = cluster.cli(&["log", &leader.to_string()]);
+    let printed = text(&output.stderr);
+    assert!(printed.contains("from slot ") && printed.contains("snapshot"), "{printed}");
 }
 
 #[test]
 #[ignore = "slow: ./check.sh slow-clusters"]
 fn a_node_that_was_down_while_the_others_cut_their_logs_comes_back_by_a_snapshot() {
-    let mut rig = start("a_node_that_was_down_while_the_others_cut_their_logs_comes_back_by_a_snapshot");
-    let mut batches = Batches::new(&mut rig);
-    batches.fill(&rig, 1 << 19);
-    let leader = rig.await_leader(G1, None);
-    let down = *rig.members(G1).iter().find(|node| **node != leader).unwrap();
+    let mut cluster = start("a_node_that_was_down_while_the_others_cut_their_logs_comes_back_by_a_snapshot");
+    let mut batches = Batches::new(&mut cluster);
+    batches.fill(&cluster, 1 << 19);
+    let leader = cluster.await_leader(G1, None);
+    let down = *cluster.members(G1).iter().find(|node| **node != leader).unwrap();
     let Some(OperatorAnswer::ReplicaStatus(status)) =
-        rig.try_ask(down, G1, OperatorCall::ReplicaStatus(NoArguments {}))
+        cluster.try_ask(down, G1, OperatorCall::ReplicaStatus(NoArguments {}))
     else {
         panic!("no status")
     };
-    rig.cluster.kill(down).unwrap();
-    batches.fill(&rig, 12 << 20);
-    for node in rig.members(G1).into_iter().filter(|node| *node != down) {
+    cluster.cluster.kill(down).unwrap();
+    batches.fill(&cluster, 12 << 20);
+    for node in cluster.members(G1).into_iter().filter(|node| *node != down) {
         let is_beyond = |(slot, _): &(u64, PathBuf)| *slot > status.length.0 + 1;
-        let cut = || snapshots(&rig, node).iter().any(is_beyond) && first_segment(&rig, node) > 2;
-        rig.until("the log is cut", cut);
+        let cut = || snapshots(&cluster, node).iter().any(is_beyond) && first_segment(&cluster, node) > 2;
+        cluster.until("the log is cut", cut);
     }
-    let load = Load::start(&mut rig, Plan::default());
+    let load = Load::start(&mut cluster, Plan::default());
     let begun = Instant::now();
-    rig.start_node(down);
+    cluster.start_node(down);
     println!("{down} is back after {:?}", begun.elapsed());
-    let told = crate::support::read_log(rig.cluster.data(), down);
-    assert!(told.contains("snapshot_installed"), "it came back without a snapshot: {told}");
+    let reported = crate::support::read_log(cluster.cluster.data(), down);
+    assert!(reported.contains("snapshot_installed"), "it came back without a snapshot: {reported}");
     load.wait_committed(200);
     batches.sent.extend(outcomes(&load.stop()));
-    rig.until("it has one of its own", || !snapshots(&rig, down).is_empty());
-    rig.verify(&batches.sent);
+    cluster.until("it has one of its own", || !snapshots(&cluster, down).is_empty());
+    cluster.verify(&batches.sent);
     // The received snapshot is on its own disk.
-    rig.cluster.kill(down).unwrap();
-    rig.start_node(down);
-    rig.verify(&batches.sent);
+    cluster.cluster.kill(down).unwrap();
+    cluster.start_node(down);
+    cluster.verify(&batches.sent);
 }
 
 #[test]
 #[ignore = "slow: ./check.sh slow-clusters"]
 fn nodes_are_killed_while_snapshots_are_taken_and_sent() {
-    let mut rig = start("nodes_are_killed_while_snapshots_are_taken_and_sent");
-    let mut batches = Batches::new(&mut rig);
-    let members = rig.members(G1);
+    let mut cluster = start("nodes_are_killed_while_snapshots_are_taken_and_sent");
+    let mut batches = Batches::new(&mut cluster);
+    let members = cluster.members(G1);
     let rounds = setting("DRACHMA_ROUNDS", 4);
     for round in 1..=rounds {
-        let load = Load::start(&mut rig, Plan { clients: 4, ..Plan::default() });
-        let node = members[rig.rng.below(members.len() as u64) as usize];
-        let more = (1 << 19) + rig.rng.below(1 << 20) as usize;
-        batches.fill(&rig, more);
-        rig.cluster.kill(node).unwrap();
-        if rig.rng.chance(50) {
+        let load = Load::start(&mut cluster, Plan { clients: 4, ..Plan::default() });
+        let node = members[cluster.rng.below(members.len() as u64) as usize];
+        let more = (1 << 19) + cluster.rng.below(1 << 20) as usize;
+        batches.fill(&cluster, more);
+        cluster.cluster.kill(node).unwrap();
+        if cluster.rng.chance(50) {
             // Enough that it needs a snapshot, and it may be killed while it receives it.
-            batches.fill(&rig, 5 << 20);
-            rig.cluster.start(node).unwrap();
-            std::thread::sleep(Duration::from_micros(rig.rng.below(1_000_000)));
-            rig.cluster.kill(node).unwrap();
+            batches.fill(&cluster, 5 << 20);
+            cluster.cluster.start(node).unwrap();
+            std::thread::sleep(Duration::from_micros(cluster.rng.below(1_000_000)));
+            cluster.cluster.kill(node).unwrap();
         }
-        rig.start_node(node);
+        cluster.start_node(node);
         println!("round {round} of {rounds}: {node} is back");
         batches.sent.extend(outcomes(&load.stop()));
     }
-    rig.verify(&batches.sent);
+    cluster.verify(&batches.sent);
 }
 
 #[test]
 #[ignore = "slow: ./check.sh slow-clusters"]
 fn a_damaged_or_missing_snapshot_is_made_anew_from_the_others() {
-    let mut rig = start("a_damaged_or_missing_snapshot_is_made_anew_from_the_others");
-    let mut batches = Batches::new(&mut rig);
-    batches.fill(&rig, 8 << 20);
-    let leader = rig.await_leader(G1, None);
-    let node = *rig.members(G1).iter().find(|node| **node != leader).unwrap();
+    let mut cluster = start("a_damaged_or_missing_snapshot_is_made_anew_from_the_others");
+    let mut batches = Batches::new(&mut cluster);
+    batches.fill(&cluster, 8 << 20);
+    let leader = cluster.await_leader(G1, None);
+    let node = *cluster.members(G1).iter().find(|node| **node != leader).unwrap();
     for missing in [false, true] {
         // While the first segment exists, the log does not need a snapshot.
-        let begins_later = || !snapshots(&rig, node).is_empty() && first_segment(&rig, node) > 2;
-        rig.until("the log begins at a snapshot", begins_later);
-        rig.cluster.stop(&[node]).unwrap();
+        let begins_later = || !snapshots(&cluster, node).is_empty() && first_segment(&cluster, node) > 2;
+        cluster.until("the log begins at a snapshot", begins_later);
+        cluster.cluster.stop(&[node]).unwrap();
         // Its log begins at one of them; that may not be the newest one if it was stopped just after writing it.
         let mut bad = Vec::new();
-        for (_, path) in snapshots(&rig, node) {
+        for (_, path) in snapshots(&cluster, node) {
             let mut bytes = std::fs::read(&path).unwrap();
-            let at = rig.rng.below(bytes.len() as u64) as usize;
-            bytes[at] ^= 1 << rig.rng.below(8);
+            let at = cluster.rng.below(bytes.len() as u64) as usize;
+            bytes[at] ^= 1 << cluster.rng.below(8);
             for path in [&path, &twin_of(&path)] {
                 if missing { std::fs::remove_file(path) } else { std::fs::write(path, &bytes) }.unwrap();
             }
             bad.push((path, bytes));
         }
-        batches.fill(&rig, 1 << 18);
-        let log = rig.cluster.data().join(format!("{node}.log"));
+        batches.fill(&cluster, 1 << 18);
+        let log = cluster.cluster.data().join(format!("{node}.log"));
         let before = std::fs::metadata(&log).unwrap().len() as usize;
-        rig.start_node(node);
-        let told = std::fs::read_to_string(&log).unwrap();
-        let is_told = |path: &Path| told[before..].contains(&format!("{}: damaged at offset ", path.display()));
-        assert!(bad.iter().any(|(path, _)| is_told(path)), "{}", &told[before..]);
-        rig.verify(&batches.sent);
+        cluster.start_node(node);
+        let reported = std::fs::read_to_string(&log).unwrap();
+        let is_told = |path: &Path| reported[before..].contains(&format!("{}: damaged at offset ", path.display()));
+        assert!(bad.iter().any(|(path, _)| is_told(path)), "{}", &reported[before..]);
+        cluster.verify(&batches.sent);
         // It has written a new one, and starts from that.
         let is_new = |path: &Path| std::fs::read(path).is_ok_and(|bytes| bad.iter().all(|(_, bad)| bytes != *bad));
-        rig.until("a new one is taken", || snapshots(&rig, node).iter().any(|(_, path)| is_new(path)));
+        cluster.until("a new one is taken", || snapshots(&cluster, node).iter().any(|(_, path)| is_new(path)));
     }
-    rig.cluster.kill(node).unwrap();
-    rig.start_node(node);
-    rig.verify(&batches.sent);
+    cluster.cluster.kill(node).unwrap();
+    cluster.start_node(node);
+    cluster.verify(&batches.sent);
 }
 
 #[test]
@@ -228,52 +228,54 @@ fn damage_to_the_snapshot_the_map_and_the_identity_of_every_replica_is_repaired_
         group = [{ id = \"g1\", nodes = [\"n1\", \"n2\", \"n3\"] }]\n\
         data_set = { accounts = 10, initial_balance = 10 }\n\
         storage = { segment_bytes = 1048576, snapshot_every_bytes = 1048576 }\n";
-    let mut rig = Rig::start("twins", text);
-    let nodes = rig.members(G1);
-    rig.says(0, "transfer 1 2 3 --id a1");
+    let mut cluster = Rig::start("twins", text);
+    let nodes = cluster.members(G1);
+    cluster.says(0, "transfer 1 2 3 --id a1");
     // The leader waits longest for its snapshot.
-    (0..30).for_each(|_| _ = rig.says(0, &format!("kv put padding {}", "x".repeat(60_000))));
-    until("all logs begin at a snapshot", || nodes.iter().all(|node| rig.replica(*node, 1).start.0 > 0));
-    rig.cluster.stop(&nodes).unwrap();
+    for _ in 0..30 {
+        cluster.says(0, &format!("kv put padding {}", "x".repeat(60_000)));
+    }
+    until("all logs begin at a snapshot", || nodes.iter().all(|node| cluster.replica(*node, 1).start.0 > 0));
+    cluster.cluster.stop(&nodes).unwrap();
     let mut small = Vec::new();
     for (place, node) in nodes.iter().enumerate() {
-        let directory = rig.cluster.data().join(node.to_string());
+        let directory = cluster.cluster.data().join(node.to_string());
         let own = ["map", "identity"].map(|name| [directory.join(name), directory.join("twins").join(name)]);
         small.extend(own.clone());
-        let of_snapshots = snapshots(&rig, *node).into_iter().map(|(_, path)| [path.clone(), twin_of(&path)]);
+        let of_snapshots = snapshots(&cluster, *node).into_iter().map(|(_, path)| [path.clone(), twin_of(&path)]);
         for [first, twin] in of_snapshots.chain(own) {
             let path = if place == 1 { twin } else { first };
             // A node may have stopped between the two renames of a snapshot that its log does not need yet.
             let Ok(mut bytes) = std::fs::read(&path) else { continue };
-            let at = rig.rng.below(bytes.len() as u64) as usize;
-            bytes[at] ^= 1 << rig.rng.below(8);
+            let at = cluster.rng.below(bytes.len() as u64) as usize;
+            bytes[at] ^= 1 << cluster.rng.below(8);
             std::fs::remove_file(&path).unwrap();
             // Reading this fails with EIO.
             let unreadable = || std::os::unix::fs::symlink("/proc/self/mem", &path);
             if place == 2 { unreadable() } else { std::fs::write(&path, bytes) }.unwrap();
         }
     }
-    rig.start_all();
-    rig.says(0, "transfer 1 2 3 --id a1");
-    assert_eq!(rig.says(0, "balance 2"), "13\n");
-    rig.expect(0, "cluster audit", "clean");
+    cluster.start_all();
+    cluster.says(0, "transfer 1 2 3 --id a1");
+    assert_eq!(cluster.says(0, "balance 2"), "13\n");
+    cluster.expect(0, "cluster audit", "clean");
     for node in &nodes {
-        until("a new snapshot replaces the damaged one", || rig.replica(*node, 1).damage.repaired == 1);
+        until("a new snapshot replaces the damaged one", || cluster.replica(*node, 1).damage.repaired == 1);
     }
     let are_equal = |[first, twin]: &[PathBuf; 2]| std::fs::read(first).unwrap() == std::fs::read(twin).unwrap();
     until("the small files are whole", || small.iter().all(are_equal));
 
     // Only the loss of all snapshots needs an operator.
-    rig.cluster.stop(&nodes).unwrap();
-    for (_, path) in nodes.iter().flat_map(|node| snapshots(&rig, *node)) {
+    cluster.cluster.stop(&nodes).unwrap();
+    for (_, path) in nodes.iter().flat_map(|node| snapshots(&cluster, *node)) {
         for path in [twin_of(&path), path].iter() {
             std::fs::write(path, "lost").unwrap();
         }
     }
     for node in nodes.iter() {
-        rig.cluster.start(*node).unwrap();
+        cluster.cluster.start(*node).unwrap();
     }
-    rig.await_output("cluster health", |said| has_line(said, &["data_lost", "g1", "the snapshot"]));
+    cluster.await_output("cluster health", |output| has_line(output, &["data_lost", "g1", "the snapshot"]));
 }
 
 #[test]
@@ -282,16 +284,16 @@ fn a_quiet_group_does_not_keep_the_log_of_a_busy_one() {
         [storage]\nsnapshot_every_bytes = 1048576\nsegment_bytes = 1048576\n\
         [data_set]\naccounts = 6000\ninitial_balance = 1000000\n";
     let settings = Settings::parse(text, "the test's").unwrap();
-    let mut rig = Rig::start_with("a_quiet_group_does_not_keep_the_log_of_a_busy_one", settings);
+    let mut cluster = Rig::start_with("a_quiet_group_does_not_keep_the_log_of_a_busy_one", settings);
     let quiet = transfer(77, 3001, 3002, 5);
-    let answer = rig.block_on(rig.client.transfer(quiet, Some(PATIENCE)));
+    let answer = cluster.block_on(cluster.client.transfer(quiet, Some(PATIENCE)));
     assert_eq!(answer.status, Status::Committed);
-    let mut batches = Batches::new(&mut rig);
-    let node = rig.nodes()[0];
-    batches.fill(&rig, 12 << 20);
-    rig.until("the log is cut", || first_segment(&rig, node) > 2);
-    rig.cluster.kill(node).unwrap();
-    rig.start_all();
-    let answer = rig.block_on(rig.client.transfer(quiet, Some(PATIENCE)));
+    let mut batches = Batches::new(&mut cluster);
+    let node = cluster.nodes()[0];
+    batches.fill(&cluster, 12 << 20);
+    cluster.until("the log is cut", || first_segment(&cluster, node) > 2);
+    cluster.cluster.kill(node).unwrap();
+    cluster.start_all();
+    let answer = cluster.block_on(cluster.client.transfer(quiet, Some(PATIENCE)));
     assert_eq!((answer.status, answer.replayed), (Status::Committed, true));
 }

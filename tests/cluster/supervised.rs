@@ -1,5 +1,5 @@
-//! Nodes under a supervisor, as in containers: addresses that change, logs that are not read, signals, volumes, secrets and
-//! new versions.
+//! Nodes under a supervisor, as in containers: addresses that change, logs that are not read, signals, volumes, secrets
+//! and new versions.
 
 mod bootstrap;
 
@@ -167,8 +167,8 @@ fn versions_mix_until_the_upgrade_is_finished_and_then_the_old_one_touches_nothi
     let n2 = new("n2");
     let n3 = site.node("n3");
     site.pay(1, "");
-    let (status, said) = says("cluster upgrade finish");
-    assert!(status == Some(1) && said.contains(&format!("format level {NEXT} is unknown to n3")), "{said}");
+    let (status, printed) = says("cluster upgrade finish");
+    assert!(status == Some(1) && printed.contains(&format!("format level {NEXT} is unknown to n3")), "{printed}");
     assert!(says("status").1.contains("`drachma cluster upgrade finish`"));
     assert_eq!(levels(), BTreeSet::from([FORMAT.into()]));
 
@@ -181,8 +181,8 @@ fn versions_mix_until_the_upgrade_is_finished_and_then_the_old_one_touches_nothi
     let n3 = new("n3");
     site.pay(3, "");
     for _ in 0..2 {
-        let (status, said) = says("cluster upgrade finish");
-        assert!(status == Some(0) && said.contains(&format!("All groups are at format level {NEXT}")), "{said}");
+        let (status, printed) = says("cluster upgrade finish");
+        assert!(status == Some(0) && printed.contains(&format!("All groups are at format level {NEXT}")), "{printed}");
     }
     assert_eq!(levels(), BTreeSet::from([NEXT.into()]));
     assert!(!says("status").1.contains("upgrade"));
@@ -340,7 +340,8 @@ fn a_signal_ends_a_node_that_waits_for_its_seed_also_as_process_1() {
             let words = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
             (*pid != id) == is_first && text(&words).replace('\0', " ").contains(&site.fill(&line))
         };
-        let mut pids = fs::read_dir("/proc").unwrap().filter_map(|it| it.ok()?.file_name().to_str()?.parse().ok());
+        let mut pids =
+            fs::read_dir("/proc").unwrap().filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
         kill_process(Pid::from_raw(pids.find(is_node).unwrap().cast_signed()).unwrap(), Signal::TERM).unwrap();
         assert_eq!(node.status(), Some(0), "{}", site.log());
     }
@@ -403,9 +404,9 @@ fn only_certificates_in_use_are_due_and_only_late_in_their_lives() {
         rcgen::date_time_ymd(1970, 1, 1) + std::time::Duration::from_secs((drachma_tls::now() + hours * 3600) as u64)
     };
     let issue = |from, until| {
-        company.issue_with(&["a.user.drachma"], |it| {
-            it.not_before = hours(from);
-            it.not_after = hours(until);
+        company.issue_with(&["a.user.drachma"], |params| {
+            params.not_before = hours(from);
+            params.not_after = hours(until);
         })
     };
     let mut old = rcgen::CertificateParams::default();

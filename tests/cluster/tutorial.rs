@@ -232,10 +232,10 @@ fn check(page: &str, terminal: &Terminal, localise: impl Fn(&str) -> String) {
 
 /// Checks a page that assumes a running sample cluster. Its commands get a deadline that suits a busy machine.
 fn check_on_sample(test: &'static str, page: &str) {
-    let rig = Rig::start_with(test, Settings::sample());
-    let original = fs::read_to_string(rig.cluster.data().join("cluster.toml")).unwrap();
+    let cluster = Rig::start_with(test, Settings::sample());
+    let original = fs::read_to_string(cluster.cluster.data().join("cluster.toml")).unwrap();
     assert!(original.contains("deadline = \"2s\""), "{original}");
-    let config = rig.cluster.data().join("patient.toml");
+    let config = cluster.cluster.data().join("patient.toml");
     fs::write(&config, original.replace("deadline = \"2s\"", "deadline = \"60s\"")).unwrap();
     let terminal = Terminal::new();
     let command = format!("export PATH=\"$BUILT:$PATH\" DRACHMA_CONFIG='{}'", config.display());
@@ -250,7 +250,7 @@ fn the_tutorial_is_true() {
 
 #[test]
 fn the_resharding_guide_is_true() {
-    check_on_sample("the_resharding_guide_is_true", "docs/guides/reshard.md");
+    check_on_sample("the_resharding_guide_is_true", "docs/operations/rebalance.md");
 }
 
 /// Only two things differ from a fresh clone: the ports, and [`CARGO`].

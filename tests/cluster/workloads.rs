@@ -24,7 +24,7 @@ const BANK: AccountId = AccountId(100_000);
 
 #[test]
 fn every_workload_keeps_its_promise_while_leaders_die() {
-    let mut rig = Rig::start_with("every_workload_keeps_its_promise_while_leaders_die", Settings::sample());
+    let mut cluster = Rig::start_with("every_workload_keeps_its_promise_while_leaders_die", Settings::sample());
     let ring = cycle::Settings { length: 30, prefix: "ring".to_owned() };
     let bank = smallbank::Settings { customers: 30, ..smallbank::Settings::uniform(BANK) };
     let branches = tpcb::Settings { accounts: 100, ..tpcb::Settings::new(3, 15) };
@@ -33,10 +33,10 @@ fn every_workload_keeps_its_promise_while_leaders_die() {
         let prefix = format!("{mix:?}");
         ycsb::Settings { mix, records: 90, parts: 3, clients: 1, client: 0, prefix }
     });
-    let mut rng = rig.rng.fork();
-    rig.block_on(open(&rig.client, &mut rng, &ring, &bank, &tables));
+    let mut rng = cluster.rng.fork();
+    cluster.block_on(open(&cluster.client, &mut rng, &ring, &bank, &tables));
 
-    let file = rig.cluster.data().join("history.jsonl");
+    let file = cluster.cluster.data().join("history.jsonl");
     let recorder = Recorder::create(&file).unwrap();
     let stop = Arc::new(AtomicBool::new(false));
     let mut clients = JoinSet::new();
@@ -45,10 +45,10 @@ fn every_workload_keeps_its_promise_while_leaders_die() {
         progress.push(Arc::new(AtomicU64::new(0)));
         Arc::clone(&progress[progress.len() - 1])
     };
-    let on = rig.runtime.handle().clone();
+    let on = cluster.runtime.handle().clone();
     for number in 0..CLIENTS {
         let mut start = |jobs: Box<dyn Jobs + Send>| {
-            let client = rig.connect(number as usize, None).recorded(&recorder);
+            let client = cluster.connect(number as usize, None).recorded(&recorder);
             clients.spawn_on(drive(client, jobs, |_| {}, (counter(), Arc::clone(&stop))), &on);
         };
         start(Box::new(cycle::Cycle::new(ring.clone(), rng.next_u64())));
@@ -60,46 +60,46 @@ fn every_workload_keeps_its_promise_while_leaders_die() {
         let jobs = Box::new(ycsb::Ycsb::new(table.clone(), rng.next_u64()));
         let table = table.clone();
         let whole = move |replies: &[Reply]| ycsb::check(&table, &replies[0]).unwrap();
-        clients.spawn_on(drive(rig.client.clone(), jobs, whole, (counter(), Arc::clone(&stop))), &on);
+        clients.spawn_on(drive(cluster.client.clone(), jobs, whole, (counter(), Arc::clone(&stop))), &on);
     }
     let looks = (counter(), Arc::clone(&stop));
-    let watcher = on.spawn(watch(rig.client.recorded(&recorder), ring.clone(), bank.clone(), looks));
+    let watcher = on.spawn(watch(cluster.client.recorded(&recorder), ring.clone(), bank.clone(), looks));
 
     let done = || progress.iter().map(|count| count.load(Ordering::SeqCst)).collect::<Vec<u64>>();
     for round in 0..setting("DRACHMA_ROUNDS", 5) {
         // Every workload makes progress between two failures.
         let before = done();
-        rig.until("every client goes on", || done().iter().zip(&before).all(|(now, before)| *now >= before + 5));
-        let group = rig.groups()[round as usize % rig.groups().len()];
-        let killed = rig.await_leader(group, None);
-        rig.cluster.kill(killed).unwrap();
-        rig.await_leader(group, Some(killed));
-        rig.start_node(killed);
+        cluster.until("every client goes on", || done().iter().zip(&before).all(|(now, before)| *now >= before + 5));
+        let group = cluster.groups()[round as usize % cluster.groups().len()];
+        let killed = cluster.await_leader(group, None);
+        cluster.cluster.kill(killed).unwrap();
+        cluster.await_leader(group, Some(killed));
+        cluster.start_node(killed);
     }
     stop.store(true, Ordering::SeqCst);
     let ends = async { (clients.join_all().await, watcher.await) };
-    let ends = rig.block_on(async { tokio::time::timeout(PATIENCE, ends).await });
+    let ends = cluster.block_on(async { tokio::time::timeout(PATIENCE, ends).await });
     let (all, watched) = ends.expect("every operation has ended");
     watched.expect("the watcher saw complete states");
     for done in all.iter() {
         println!("{done:?}");
     }
-    rig.block_on(async {
-        look(&rig.client, &ring, &bank).await;
-        sums(&rig.client, &branches).await.check().unwrap();
+    cluster.block_on(async {
+        look(&cluster.client, &ring, &bank).await;
+        sums(&cluster.client, &branches).await.check().unwrap();
     });
     recorder.flush().unwrap();
     let recorded = clients::read(&std::fs::read_to_string(&file).unwrap()).unwrap();
     assert!(matches!(recorded.judge(&|| false), Verdict::Good), "{} is not linearizable", file.display());
-    good(&rig, &["cluster", "audit", "--timeout", "30s"]);
+    good(&cluster, &["cluster", "audit", "--timeout", "30s"]);
 }
 
 /// A command that must succeed without findings.
-fn good(rig: &Rig, words: &[&str]) {
-    let done = rig.cli(words);
-    let said = text(&done.stdout) + &text(&done.stderr);
-    println!("{said}");
-    assert_eq!(done.status.code(), Some(0), "{words:?}: {said}");
+fn good(cluster: &Rig, words: &[&str]) {
+    let done = cluster.cli(words);
+    let output = text(&done.stdout) + &text(&done.stderr);
+    println!("{output}");
+    assert_eq!(done.status.code(), Some(0), "{words:?}: {output}");
 }
 
 /// The number of operations of a client.

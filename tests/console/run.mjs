@@ -360,7 +360,7 @@ const checks = {
     }
   },
 
-  async 'markup in metadata, references and the address is only text (H15)'() {
+  async 'markup in metadata, references and the address is only text'() {
     const isInert = async () => assert.deepEqual(await browser.texts('main :is(img, script)'), []);
     await search(MARKUP);
     await browser.lists('[aria-label="Payments with this text"] td.lead a', ['refund-1', 'order-1']);
@@ -443,7 +443,7 @@ const checks = {
     await isUsable();
   },
 
-  async 'without a quorum one can sign in, and sees what is in doubt (H17)'() {
+  async 'without a quorum one can sign in, and sees what is in doubt'() {
     // Kills g2's majority under load until g1 is left holding a payment that g2 decides. The first round nearly always does.
     let round = 0;
     const held = await until('a transaction in doubt', async () => {

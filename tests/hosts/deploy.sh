@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs every command of docs/guides/deploy.md on separate hosts. Without root, it ends with status 77.
+# Runs the commands of docs/operations/deploy.md on separate hosts. Without root, it ends with status 77.
 #
 #   tests/hosts/deploy.sh BINARY
 
@@ -59,6 +59,7 @@ prints() {
 }
 
 set -x
-follow docs/guides/deploy.md
+# deploy/packages/test.sh runs the rest of the page.
+follow docs/operations/deploy.md install-from-packages
 set +x
 echo PASSED

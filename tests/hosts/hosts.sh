@@ -107,7 +107,7 @@ create_hosts() {
   mount --bind "$HOST_LOGS" /run/logs
   cp "$binary" /run/home/target/release/drachma
   cp -r "$checkout/deploy" /run/home/
-  cp -r "$checkout/docs/guides" /run/home/docs/
+  cp -r "$checkout/docs/operations" /run/home/docs/
   cd /run/home
   export HOME=/run/home PATH=/run/bin:$PATH no_proxy='*'
   unset "${!DRACHMA_@}"
@@ -147,12 +147,13 @@ create_hosts() {
 }
 
 # follow PAGE#SECTION: runs the `sh` blocks of that section.
-# follow PAGE: runs those of the whole page, and between them the commands in its comments `<!-- test: COMMAND -->`.
+# follow PAGE END: runs those before the section END, and between them the comments `<!-- test: COMMAND -->`.
 follow() {
   local commands
-  commands=$(awk -v wanted="${1#"${1%#*}"}" '
+  commands=$(awk -v wanted="${1#"${1%#*}"}" -v end="#${2:-}" '
     /^```/ { is_code = !is_code; is_shell = $0 == "```sh"; next }
     !is_code && sub(/^#+ /, "#") { section = tolower($0); gsub(/ /, "-", section) }
+    section == end { exit }
     is_shell && (wanted == "" || wanted == section)
     wanted == "" && sub(/^<!-- test: /, "") && sub(/ -->$/, "")' "/run/home/${1%#*}")
   [ -n "$commands" ] || fail "$1 has no commands"

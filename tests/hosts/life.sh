@@ -14,15 +14,15 @@
 source "$(dirname "$0")/life-rig.sh"
 
 phase "Found" 3
-follow docs/guides/deploy.md#write-the-configuration
-follow docs/guides/deploy.md#create-certificates
+follow docs/operations/deploy.md#write-the-configuration
+follow docs/operations/deploy.md#create-certificates
 issue_https n{1..7}
-follow docs/guides/deploy.md#serve-the-http-api
+follow docs/operations/deploy.md#serve-the-http-api
 drachma access token create shop --role manager --ledgers 978 --names shop >shop.token
-follow docs/guides/deploy.md#open-the-ports
+follow docs/operations/deploy.md#open-the-ports
 # This defines `put NODE FILE TARGET` and `install_node NODE`.
-follow docs/guides/deploy.md#install-the-nodes
-follow docs/guides/deploy.md#start-the-cluster
+follow docs/operations/deploy.md#install-the-nodes
+follow docs/operations/deploy.md#start-the-cluster
 drachma ledger define EUR --number 978 --scale 2
 drachma account create 1 2 --rule none
 open_shop n1 n2 n3
@@ -34,7 +34,7 @@ json cluster config check | check "no poster is unbounded" '.[0].warnings == 0'
 for node in n1 n2 n3; do put $node data/tls/access.toml access.toml; done
 json access status | check "all nodes have the list" 'length == 3 and all(.state == "newest")'
 
-# docs/guides/size-memory.md#the-limits-of-a-group. Both settings are far below their defaults, so that this day and that of the damaged
+# docs/operations/deploy.md#the-limits-of-a-group. Both settings are far below their defaults, so that this day and that of the damaged
 # disks are short.
 phase "Fill a group" 3
 restart='ssh root@{host} systemctl restart drachma'
@@ -47,7 +47,7 @@ new_holds 1500
 exits 1 json shell --identity data/tls/payments.pem <holds.txt | check "its share is full" 'any(.code == "holds_limit")'
 # The shop has its own share, so even its new holds continue.
 shop serve 20
-# docs/guides/runbook.md#near_limit
+# docs/operations/runbook.md#near_limit
 ledger=$(json ledger list | jq 'select(.name == "test").number')
 exits 1 json cluster health | check "health names the limit and the ledger" \
   'all(.problem == "near_limit" and (.detail | endswith("[limits] holds (most are in ledger '"$ledger"')")))'
@@ -59,7 +59,7 @@ drachma cluster rolling-restart --command "$restart"
 new_holds 300
 json shell --identity data/tls/payments.pem <holds.txt | check "all holds fit" 'map(select(.outcome == "committed")) | length == 300'
 
-# docs/guides/upgrade.md#upgrade
+# docs/operations/upgrade.md#upgrade
 phase "Upgrade" 3
 (umask 077 && openssl rand -hex 32 >backup.key)
 drachma backup /mnt/backups/ledger --key backup.key
@@ -75,7 +75,7 @@ drachma backup /mnt/backups/ledger --key backup.key
 drachma cluster upgrade finish
 json cluster upgrade status | check "all groups have level 3" 'any(.group == "g1") and all(.level == 3)'
 
-# docs/guides/deploy.md#add-or-retire-machines. The id n4 is left for the machine that replaces n3.
+# docs/operations/deploy.md#add-or-retire-machines. The id n4 is left for the machine that replaces n3.
 phase "Grow" 3
 for node in n5 n6 n7; do
   drachma access cert join $node
@@ -88,7 +88,7 @@ drachma cluster config export >present.toml && mv present.toml cluster.toml
 shop use n1 n2 n3 n5 n6 n7
 json group list | check "both groups have half of the shards, and accounts" 'length == 2 and all(.shards == 32 and .accounts > 0)'
 
-# docs/guides/reshard.md. A till's customers mostly pay each other, which the planner finds in the history.
+# docs/operations/rebalance.md#reshard-by-traffic. A till's customers mostly pay each other, which the planner finds in the history.
 phase "Reshard" 3
 # With a history this long, `group add` has kept them together already.
 drachma account move customer:{0..7}:{0..2} g1 --ledger EUR
@@ -98,7 +98,7 @@ before=$(json reshard plan plan.txt | jq .across_now)
 json reshard apply plan.txt | check "all accounts of the plan have moved" 'last | .moved > 0 and .skipped == 0'
 json reshard plan again.txt | check "fewer payments cross groups" ".[0].across_now < $before - 0.1"
 
-# docs/guides/move-shards.md
+# docs/operations/scale.md#move-shards
 phase "Rebalance" 3
 shards=$(json shard list | jq -rs 'map(select(.group == "g1").shard)[:12] | join(",")')
 drachma shard move "$shards" g2
@@ -109,24 +109,24 @@ json group list | check "the groups are even again" 'map(.shards) == [32, 32]'
 phase "Lose a disk" 10
 until drachma leader move g1 n2; do sleep 1; done
 lose_disk n2
-follow docs/guides/deploy.md#replace-a-lost-disk
+follow docs/operations/deploy.md#replace-a-lost-disk
 until drachma leader move g1 n2; do sleep 1; done
 json group list | check "n2 leads again, from its new disk" 'any(.group == "g1" and .leader == "n2")'
 
 phase "Lose a machine" 10
 until drachma leader move g1 n3; do sleep 1; done
 lose_machine n3
-follow docs/guides/deploy.md#replace-a-machine
+follow docs/operations/deploy.md#replace-a-machine
 nodes="n1 n2 n4 n5 n6 n7"
 shop use $nodes
 json group list | check "n4 has the place of n3" 'any(.group == "g1" and (.voters | sort) == ["n1", "n2", "n4"])'
 json node list | check "n3 is removed" 'any(.node == "n3" and .state == "removed")'
-# docs/guides/security.md#revocation
+# docs/operations/security.md#revocation
 serial=$(json access cert show data/tls/n3.pem | jq -s '.[0].serial')
 drachma access cert revoke n3
 [[ $(drachma access export) == *"revoked = [$serial]"* ]] || fail "the list does not revoke the certificate of n3"
 
-# docs/guides/deploy.md#renew-certificates-and-add-users
+# docs/operations/deploy.md#renew-certificates-and-add-users
 phase "Renew certificates" 3
 drachma access cert renew $nodes owner
 issue_https $nodes
@@ -141,7 +141,7 @@ done
 echo "ok: all nodes present their new certificates"
 drachma access cert show
 
-# docs/guides/access-list.md#if-a-node-misses-a-change. The shop's token has leaked, and n7 is down when it is revoked.
+# docs/operations/security.md#if-a-node-misses-a-change. The shop's token has leaked, and n7 is down when it is revoked.
 phase "Revoke a token" 3
 leaked=$(json access token list | jq -r 'select(.user == "shop").id')
 mv shop.token leaked.token
@@ -154,7 +154,7 @@ ssh root@n7 systemctl start drachma
 refuse leaked.token n7 n1 n2 n4 n5 n6
 until drachma access status; do sleep 1; done
 
-# docs/guides/close-a-period.md. The month ends now, so that it has all of the shop's payments so far.
+# docs/guides/reports.md#close-a-period. The month ends now, so that it has all of the shop's payments so far.
 phase "Close a month" 3
 month_end=$(date -u +%FT%TZ) last_day=$(date -u -d '1 hour ago' +%FT%TZ)
 month=(--ledger EUR --effective --until "$month_end")
@@ -186,7 +186,7 @@ month_is_closed() {
 }
 month_is_closed rent-2
 
-# docs/guides/back-up.md. It continues the backup from before the upgrade.
+# docs/operations/backup.md. It continues the backup from before the upgrade.
 phase "Back up" 3
 acknowledged=$(shop totals | jq .committed)
 drachma access cert user backup --role backup
@@ -194,7 +194,7 @@ hash=$(json backup /mnt/backups/ledger --key backup.key --identity data/tls/back
 json backup verify /mnt/backups/ledger --key backup.key |
   check "the backup is complete, and its books are right" ".[0] | .hash == $hash and .checks > 0 and .transactions >= $acknowledged"
 
-# docs/guides/deploy.md#add-or-retire-machines. The first group goes, and the placement group leaves its machines.
+# docs/operations/deploy.md#add-or-retire-machines. The first group goes, and the placement group leaves its machines.
 phase "Shrink" 3
 drachma group remove g1
 shop use n5 n6 n7
@@ -204,7 +204,7 @@ drachma cluster config export >present.toml && mv present.toml cluster.toml
 json group list | check "g2 has all shards" 'map([.group, .shards]) == [["g2", 64]]'
 json node list | check "only three nodes are left" 'map(select(.state != "removed").node) | sort == ["n5", "n6", "n7"]'
 
-# docs/guides/runbook.md#disk_damaged. All three disks are damaged at once, but nothing is lost on all of them.
+# docs/operations/runbook.md#disk_damaged. All three disks are damaged at once, but nothing is lost on all of them.
 phase "Damage the disks" 10
 # Only a long history has files of its own.
 { echo from,to,amount && repeat 600000 1,2,1; } >payments.csv
@@ -232,7 +232,7 @@ json cluster health | check "each node warns of its disk, and has repaired it" \
 drachma cluster rolling-restart --command "ssh root@{host} 'systemctl stop drachma && $disk_check /var/lib/drachma/{node} && systemctl start drachma'"
 compare_books 3
 
-# docs/guides/restore.md. This is the only phase that interrupts the service.
+# docs/operations/backup.md#restore-a-backup. This is the only phase that interrupts the service.
 phase "Restore elsewhere" 120
 shop serve 5
 drachma reshard export hosts.txt
@@ -275,12 +275,12 @@ mode = "required"
 address = "0.0.0.0:7100"
 certificate = "/etc/drachma/https.pem"
 END
-follow docs/guides/restore.md#on-separate-machines
+follow docs/operations/backup.md#on-separate-machines
 shop use n11 n12 n13
 shop totals | check "payments in doubt had committed, and their retries are replays" '.[0].replayed_after_cut_off > 0'
 
 phase "Carry on" 3
-# docs/guides/restore.md#the-users. The backup began before this token was revoked.
+# docs/operations/backup.md#the-users. The backup began before this token was revoked.
 refuse leaked.token n11 n12 n13
 month_is_closed rent-3
 json reshard apply hosts.txt | check "the accounts are together again" 'last | .moved > 0 and .skipped == 0'

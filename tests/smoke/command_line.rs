@@ -12,9 +12,9 @@ fn drachma(directory: &Path, arguments: &str) -> Output {
 #[track_caller]
 fn refused(scratch: &Scratch, arguments: &str, status: i32, part: &str) {
     let output = drachma(&scratch.0, arguments);
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert_eq!(output.status.code(), Some(status), "{arguments}: {said}");
-    assert!(said.contains(part), "{arguments}: {said}");
+    let printed = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(status), "{arguments}: {printed}");
+    assert!(printed.contains(part), "{arguments}: {printed}");
     assert!(output.stdout.is_empty(), "{arguments}: {}", String::from_utf8_lossy(&output.stdout));
 }
 
@@ -52,8 +52,8 @@ fn no_command_takes_a_remote_location_for_a_local_path() {
                     backup restore x --prepare,reshard export,reshard plan,access cert create --dir,run x --history,\
                     kv get k --session,cluster config check --data,man";
     for (commands, place) in [(of_backups, "s3:/vault"), (of_backups, "user@host:x"), (of_files, "s3://vault/x")] {
-        for it in commands.split(',') {
-            refused(&scratch, &format!("{it} {place}"), 2, "looks like a remote location");
+        for subcommand in commands.split(',') {
+            refused(&scratch, &format!("{subcommand} {place}"), 2, "looks like a remote location");
         }
     }
     assert!(scratch.content().is_empty());
@@ -76,12 +76,13 @@ fn programs_read_errors_as_json_whatever_is_wrong() {
         ("run missing.csv --output json", 2, "missing.csv", ("hint", "")),
     ] {
         let output = drachma(&scratch.0, line);
-        let said = String::from_utf8(output.stderr).unwrap();
-        let object: serde_json::Value = serde_json::from_str(&said).unwrap_or_else(|wrong| panic!("{wrong}: {said}"));
-        assert_eq!((output.status.code(), &object["exit_status"]), (Some(status), &status.into()), "{said}");
-        assert!(object["error"].as_str().unwrap().contains(error), "{line}: {said}");
-        assert!(object[other.0].as_str().unwrap_or_default().contains(other.1), "{line}: {said}");
-        assert!(!said.contains(['\u{1b}', '\u{202e}']), "{said:?}");
+        let printed = String::from_utf8(output.stderr).unwrap();
+        let object: serde_json::Value =
+            serde_json::from_str(&printed).unwrap_or_else(|wrong| panic!("{wrong}: {printed}"));
+        assert_eq!((output.status.code(), &object["exit_status"]), (Some(status), &status.into()), "{printed}");
+        assert!(object["error"].as_str().unwrap().contains(error), "{line}: {printed}");
+        assert!(object[other.0].as_str().unwrap_or_default().contains(other.1), "{line}: {printed}");
+        assert!(!printed.contains(['\u{1b}', '\u{202e}']), "{printed:?}");
     }
     refused(&scratch, "cluster config check --config bad.toml", 2, "unknown field `n\\u{1b}[31m\\u{202e}`");
 }
@@ -109,7 +110,7 @@ fn a_cluster_that_up_has_not_started_is_neither_stopped_nor_started() {
     refused(&scratch, "node start all", 3, "start it with `drachma up`");
 }
 
-/// Hazard S25: a wiped disk is not formatted again like a new one.
+/// A wiped disk is not formatted again like a new one.
 #[test]
 fn a_partly_formatted_set_of_directories_is_refused_with_which() {
     let scratch = Scratch::new("partly");
@@ -134,8 +135,8 @@ fn nobody_is_told_to_delete_data_because_the_configuration_has_grown() {
     write(3);
     let output = drachma(&scratch.0, "cluster config check");
     assert_eq!(output.status.code(), Some(0));
-    let said = String::from_utf8(output.stderr).unwrap();
-    assert!(said.contains("  + node n2\n") && !said.contains("--fresh"), "{said}");
+    let printed = String::from_utf8(output.stderr).unwrap();
+    assert!(printed.contains("  + node n2\n") && !printed.contains("--fresh"), "{printed}");
     refused(&scratch, "up --fresh", 2, "this deletes the data of n1 in");
     assert!(scratch.0.join("data/n1/identity").exists());
 }
@@ -158,8 +159,8 @@ fn the_configuration_is_checked_and_described() {
     std::fs::write(scratch.0.join("cluster.toml"), sample).unwrap();
     let output = drachma(&scratch.0, "cluster config check");
     assert_eq!(output.status.code(), Some(0));
-    let said = String::from_utf8(output.stderr).unwrap();
-    assert!(said.contains("warning: cluster.toml: g1 has 4 replicas"), "{said}");
+    let printed = String::from_utf8(output.stderr).unwrap();
+    assert!(printed.contains("warning: cluster.toml: g1 has 4 replicas"), "{printed}");
 }
 
 #[test]
@@ -188,9 +189,9 @@ fn a_command_that_has_moved_is_answered_with_its_new_name() {
 
     let script = std::fs::File::open(scratch.file("script", "fail n1\nhelp get\n")).unwrap();
     let shell = command(&scratch.0, &["shell", "--keep-going"]).stdin(script).output().unwrap();
-    let said = String::from_utf8(shell.stderr).unwrap();
-    assert_eq!(shell.status.code(), Some(2), "{said}");
-    assert!(said.contains("`fail` is now `node fail`") && said.contains("`get` is now `kv get`"), "{said}");
+    let output = String::from_utf8(shell.stderr).unwrap();
+    assert_eq!(shell.status.code(), Some(2), "{output}");
+    assert!(output.contains("`fail` is now `node fail`") && output.contains("`get` is now `kv get`"), "{output}");
 }
 
 #[test]
@@ -256,8 +257,8 @@ fn files_are_read_however_their_lines_end() {
     let by_range = EVEN.split("[placement]").next().unwrap().to_owned() + shards;
     for end in ["\n", "\r\n", "\r"] {
         let text = format!("\u{feff}{}", by_range.replace('\n', end));
-        let (status, said) = check("a.toml", text.as_bytes(), "cluster config check --config a.toml");
-        assert_eq!(status, Some(0), "{end:?}: {said}");
+        let (status, printed) = check("a.toml", text.as_bytes(), "cluster config check --config a.toml");
+        assert_eq!(status, Some(0), "{end:?}: {printed}");
     }
     let wide: Vec<u8> = by_range.encode_utf16().flat_map(u16::to_le_bytes).collect();
     for (name, command) in [
@@ -265,8 +266,8 @@ fn files_are_read_however_their_lines_end() {
         ("b.csv", "run --embedded b.csv"),
         ("b.json", "run --embedded --expect b.json b.json"),
     ] {
-        let (status, said) = check(name, &wide, command);
-        assert!(status == Some(2) && said.contains(&format!("{name}: the file is UTF-16")), "{said}");
+        let (status, printed) = check(name, &wide, command);
+        assert!(status == Some(2) && printed.contains(&format!("{name}: the file is UTF-16")), "{printed}");
     }
 }
 
@@ -284,10 +285,13 @@ fn a_command_whose_tool_is_not_built_says_how_to_build_it() {
         std::fs::hard_link(env!("CARGO_BIN_EXE_drachma"), &alone).unwrap();
         for command in ["sim", "sim check", "chaos", "sim verify", "bench"] {
             let output = Command::new(&alone).args(command.split(' ')).arg("--help").output().unwrap();
-            let said = String::from_utf8(output.stderr).unwrap();
+            let printed = String::from_utf8(output.stderr).unwrap();
             let tool = if command == "bench" { "drachma-bench" } else { "drachma-verification" };
-            assert_eq!(output.status.code(), Some(2), "{command}: {said}");
-            assert!(said.contains(&format!("{folder}/{tool}, which does not exist")) && said.contains(line), "{said}");
+            assert_eq!(output.status.code(), Some(2), "{command}: {printed}");
+            assert!(
+                printed.contains(&format!("{folder}/{tool}, which does not exist")) && printed.contains(line),
+                "{printed}"
+            );
         }
     }
     std::fs::remove_dir_all(root).unwrap();

@@ -259,7 +259,7 @@ fn clients_and_manifests_have_the_version_of_the_workspace() {
         ("clients/python/pyproject.toml", format!("\nversion = \"{}\"", version.replace("-dev", ".dev0"))),
         ("clients/typescript/package.json", format!("\"version\": \"{version}\"")),
         ("deploy/kubernetes/drachma.yaml", format!("localhost/drachma:{version}\n")),
-        ("docs/guides/install.md", format!("localhost/drachma:{version}`")),
+        ("docs/operations/deploy.md", format!("localhost/drachma:{version}`")),
     ] {
         assert!(fs::read_to_string(root().join(file)).unwrap().contains(&text), "{file} lacks {text:?}");
     }
@@ -301,7 +301,8 @@ fn the_gate_runs_every_test_target_that_cargo_test_leaves_out() {
     assert_eq!(left_out, in_gate, "list each target with `test = false` in verification/gate/tests.sh");
 }
 
-/// Each test program costs a compilation and a link, so targets without tests turn theirs off. A test added there would never run.
+/// Each test program costs a compilation and a link, so targets without tests turn theirs off. A test added there would
+/// never run.
 #[test]
 fn no_test_is_in_a_target_whose_tests_are_turned_off() {
     let mut files = 0;

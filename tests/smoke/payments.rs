@@ -15,28 +15,28 @@ use crate::take_turn;
 const REPLICAS: u64 = 6;
 
 /// Pays 3 from account 1 to account 1001, and retries until the outcome is final.
-fn pay(rig: &Rig, id: u128) -> (Transfer, Status) {
+fn pay(cluster: &Rig, id: u128) -> (Transfer, Status) {
     let transfer = transfer(id, 1, 1001, 3);
     let mut status = None;
     until("the transfer has a final outcome", || {
-        status = Some(rig.block_on(rig.client.transfer(transfer, Some(PATIENCE))).status);
+        status = Some(cluster.block_on(cluster.client.transfer(transfer, Some(PATIENCE))).status);
         status.is_some_and(|status| status.is_final())
     });
     (transfer, status.unwrap())
 }
 
 #[track_caller]
-fn commit(rig: &Rig, id: u128) -> (Transfer, Status) {
-    let payment = pay(rig, id);
+fn commit(cluster: &Rig, id: u128) -> (Transfer, Status) {
+    let payment = pay(cluster, id);
     assert_eq!(payment.1, Status::Committed, "transfer {id}");
     payment
 }
 
 /// Runs a command that must succeed, and returns its output.
 #[track_caller]
-fn run(rig: &Rig, line: &str) -> String {
+fn run(cluster: &Rig, line: &str) -> String {
     let arguments: Vec<&str> = line.split(' ').chain(["--timeout", "60s"]).collect();
-    let output = rig.cli(&arguments);
+    let output = cluster.cli(&arguments);
     assert!(output.status.success(), "{line}: {output:?}");
     text(&output.stdout)
 }
@@ -44,49 +44,49 @@ fn run(rig: &Rig, line: &str) -> String {
 #[test]
 fn transfers_across_groups_commit_until_the_funds_run_out() {
     let _turn = take_turn();
-    let rig = Rig::small("across-groups");
-    let payments = [commit(&rig, 1), commit(&rig, 2), commit(&rig, 3), pay(&rig, 4)];
+    let cluster = Rig::small("across-groups");
+    let payments = [commit(&cluster, 1), commit(&cluster, 2), commit(&cluster, 3), pay(&cluster, 4)];
     assert!(matches!(payments[3].1, Status::Rejected(_)), "{payments:?}");
-    rig.verify_replicas(&payments, REPLICAS);
+    cluster.verify_replicas(&payments, REPLICAS);
 }
 
 #[test]
 fn a_group_serves_after_its_leader_is_killed() {
     let _turn = take_turn();
-    let mut rig = Rig::small("killed-leader");
-    let before = commit(&rig, 1);
-    let leader = rig.leader(1);
-    rig.cluster.kill_all(&[leader]).unwrap();
-    commit(&rig, 1);
-    let after = commit(&rig, 2);
-    rig.start_node(leader);
-    rig.verify_replicas(&[before, after], REPLICAS);
+    let mut cluster = Rig::small("killed-leader");
+    let before = commit(&cluster, 1);
+    let leader = cluster.leader(1);
+    cluster.cluster.kill_all(&[leader]).unwrap();
+    commit(&cluster, 1);
+    let after = commit(&cluster, 2);
+    cluster.start_node(leader);
+    cluster.verify_replicas(&[before, after], REPLICAS);
 }
 
 #[test]
 fn a_committed_transfer_survives_a_crash_of_all_nodes() {
     let _turn = take_turn();
-    let mut rig = Rig::small("restart");
-    let before = commit(&rig, 1);
-    rig.cluster.kill_all(&rig.nodes()).unwrap();
-    rig.start_all();
-    let after = commit(&rig, 2);
-    rig.verify_replicas(&[before, after], REPLICAS);
+    let mut cluster = Rig::small("restart");
+    let before = commit(&cluster, 1);
+    cluster.cluster.kill_all(&cluster.nodes()).unwrap();
+    cluster.start_all();
+    let after = commit(&cluster, 2);
+    cluster.verify_replicas(&[before, after], REPLICAS);
 }
 
 #[test]
 fn a_shard_moves_with_its_balances_and_outcomes() {
     let _turn = take_turn();
-    let rig = Rig::small("shard-move");
-    let before = commit(&rig, 1);
-    run(&rig, "shard move s0 g2");
+    let cluster = Rig::small("shard-move");
+    let before = commit(&cluster, 1);
+    run(&cluster, "shard move s0 g2");
     until("the map shows the move", || {
-        let current = rig.block_on(rig.client.current_map(None)).unwrap();
+        let current = cluster.block_on(cluster.client.current_map(None)).unwrap();
         current.map.owner_of(AccountId(1)) == Some(GroupId(2))
     });
-    commit(&rig, 1);
-    let after = commit(&rig, 2);
-    rig.verify_replicas(&[before, after], REPLICAS);
+    commit(&cluster, 1);
+    let after = commit(&cluster, 2);
+    cluster.verify_replicas(&[before, after], REPLICAS);
 }
 
 #[test]
@@ -109,20 +109,20 @@ fn a_restored_backup_has_the_balances_and_answers_retries() {
 }
 
 /// Sends a request that must succeed to a node's HTTP API, and retries while its outcome is not final.
-fn request(rig: &Rig, node: NodeId, method: &Method, path: &str, body: &Value) -> Value {
+fn request(cluster: &Rig, node: NodeId, method: &Method, path: &str, body: &Value) -> Value {
     // Plain HTTP needs no root certificates, and the machine may have none.
     let client = reqwest::Client::builder().no_proxy().tls_certs_only([]).build().unwrap();
     let mut answer = Value::Null;
     until("the request has a final outcome", || {
         let request = client
-            .request(method.clone(), rig.http(node) + path)
-            .bearer_auth(rig.owner_token())
+            .request(method.clone(), cluster.http(node) + path)
+            .bearer_auth(cluster.owner_token())
             .header("Content-Type", "application/json")
             .header("Idempotency-Key", "order-1")
             .body(body.to_string());
-        let response = rig.block_on(async { request.send().await }).unwrap();
+        let response = cluster.block_on(async { request.send().await }).unwrap();
         let status = response.status();
-        answer = serde_json::from_slice(&rig.block_on(response.bytes()).unwrap()).unwrap();
+        answer = serde_json::from_slice(&cluster.block_on(response.bytes()).unwrap()).unwrap();
         let must_retry = [StatusCode::SERVICE_UNAVAILABLE, StatusCode::GATEWAY_TIMEOUT].contains(&status);
         assert!(status.is_success() || must_retry, "{path}: {status} {answer}");
         !must_retry
@@ -133,18 +133,18 @@ fn request(rig: &Rig, node: NodeId, method: &Method, path: &str, body: &Value) -
 #[test]
 fn a_payment_that_is_repeated_over_http_pays_once() {
     let _turn = take_turn();
-    let rig = Rig::with_http("http", &configuration(3, &[&[1, 2, 3], &[1, 2, 3]]));
+    let cluster = Rig::with_http("http", &configuration(3, &[&[1, 2, 3], &[1, 2, 3]]));
     for (path, body) in [
         ("/v1/ledgers/EUR", json!({"number": 978, "scale": 2})),
         ("/v1/ledgers/EUR/accounts/bank", json!({"rule": "none"})),
         ("/v1/ledgers/EUR/accounts/alice", json!({})),
     ] {
-        request(&rig, NodeId(1), &Method::PUT, path, &body);
+        request(&cluster, NodeId(1), &Method::PUT, path, &body);
     }
     let payment = json!({"transfers": [{"ledger": "EUR", "from": "bank", "to": "alice", "amount": "20.00"}]});
-    for node in rig.nodes() {
-        let receipt = request(&rig, node, &Method::POST, "/v1/transactions", &payment);
+    for node in cluster.nodes() {
+        let receipt = request(&cluster, node, &Method::POST, "/v1/transactions", &payment);
         assert_eq!(receipt["outcome"], "committed", "{receipt}");
     }
-    assert_eq!(run(&rig, "balance alice --ledger EUR").trim(), "20.00");
+    assert_eq!(run(&cluster, "balance alice --ledger EUR").trim(), "20.00");
 }

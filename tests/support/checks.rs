@@ -35,7 +35,7 @@ impl Rig {
         self.verify_replicas(sent, 9);
     }
 
-    /// The same without starting any node, for a cluster that has this many replicas with state by now.
+    /// Like `verify`, but starts no node. `replicas` is the number of replicas with state that the audit must find.
     pub(crate) fn verify_replicas(&self, sent: &[(Transfer, Status)], replicas: u64) {
         let mut committed = Vec::new();
         let mut settled = 0;
@@ -45,6 +45,7 @@ impl Rig {
                 committed.push(*transfer);
             }
         }
+
         let report = self.audit(&committed);
         assert_eq!(report.verdict, Verdict::Clean, "{report:?}");
         assert_eq!(
@@ -53,9 +54,9 @@ impl Rig {
             "{report:?}"
         );
         self.compare_balances(&committed);
-        let all = sent.len();
-        let good = committed.len();
-        println!("{all} transfers: {good} committed, {settled} settled by a cancel; the audit is clean");
+        let total = sent.len();
+        let commits = committed.len();
+        println!("{total} transfers: {commits} committed, {settled} settled by a cancel; the audit is clean");
     }
 
     fn settle(&self, transfer: &Transfer, settled: &mut u64) -> Status {
@@ -134,9 +135,10 @@ impl Rig {
                     (group.id, nodes.map(|node| (*node, self.totals(*node, group.id))).collect())
                 })
                 .collect();
-            let rest = |(_, totals): &(NodeId, Totals)| totals.in_doubt + totals.coordinated + totals.waiting == 0;
-            let level = |view: &[(NodeId, Totals)]| view.iter().all(|(_, totals)| totals.applied == view[0].1.applied);
-            if views.iter().all(|(_, view)| level(view) && view.iter().all(rest)) {
+            let is_idle = |(_, totals): &(NodeId, Totals)| totals.in_doubt + totals.coordinated + totals.waiting == 0;
+            let is_caught_up =
+                |view: &[(NodeId, Totals)]| view.iter().all(|(_, totals)| totals.applied == view[0].1.applied);
+            if views.iter().all(|(_, view)| is_caught_up(view) && view.iter().all(is_idle)) {
                 for (group, view) in &views {
                     for (node, totals) in view {
                         assert_eq!(totals, &view[0].1, "{group}: {node} differs from {}", view[0].0);

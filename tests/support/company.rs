@@ -37,7 +37,7 @@ impl Company {
         self.issue_with(names, |_| {})
     }
 
-    /// The same with other properties.
+    /// Like `issue`, but `change` may edit the certificate before it is signed.
     pub(crate) fn issue_with(&self, names: &[&str], change: impl FnOnce(&mut CertificateParams)) -> String {
         let mut params = CertificateParams::new(names.iter().map(ToString::to_string).collect::<Vec<_>>()).unwrap();
         params.extended_key_usages = vec![ServerAuth, ClientAuth];

@@ -85,8 +85,8 @@ impl Line {
 
     pub(crate) fn hello(&mut self) {
         self.say(&hello_frame(&client_hello()));
-        let heard = self.hear();
-        assert!(matches!(heard, Heard::Welcome), "{heard:?}");
+        let received = self.hear();
+        assert!(matches!(received, Heard::Welcome), "{received:?}");
     }
 
     /// Sends a request without waiting for the response.
@@ -99,12 +99,13 @@ impl Line {
     /// Sends a request and waits for the response.
     #[track_caller]
     pub(crate) fn answer(&mut self, group: u16, call: Call) -> Response {
-        self.ask(77, group, call);
+        const CORRELATION: u64 = 77;
+        self.ask(CORRELATION, group, call);
         loop {
             match self.hear() {
                 // It belongs to an earlier batch, which a busy node has answered in parts.
-                Heard::Answer(77, Response::Late(_)) => {}
-                Heard::Answer(77, response) => return response,
+                Heard::Answer(CORRELATION, Response::Late(_)) => {}
+                Heard::Answer(CORRELATION, response) => return response,
                 other => panic!("{other:?}"),
             }
         }

@@ -21,7 +21,7 @@ pub(crate) struct Plan {
     pub(crate) clients: u64,
     /// The clients use the accounts from 1 to this one.
     pub(crate) accounts: u64,
-    /// Percentage of transfers to another group; if missing, it results from the draw.
+    /// Percentage of transfers that cross groups. With `None`, accounts are drawn without regard to their groups.
     pub(crate) across_percent: Option<u64>,
     /// Applies to every second client; the others wait until each transfer is final.
     pub(crate) deadline: Duration,
@@ -44,7 +44,7 @@ impl Default for Plan {
     }
 }
 
-/// One response.
+/// A transfer with its response and timing.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Answered {
     pub(crate) transfer: Transfer,
@@ -68,11 +68,11 @@ pub(crate) struct Load {
 
 impl Load {
     /// Starts the clients on a running cluster.
-    pub(crate) fn start(rig: &mut Rig, plan: Plan) -> Load {
-        Load::on(&rig.cluster, plan, rig.rng.next_u64())
+    pub(crate) fn start(cluster: &mut Rig, plan: Plan) -> Load {
+        Load::on(&cluster.cluster, plan, cluster.rng.next_u64())
     }
 
-    /// The same without a rig.
+    /// Like `start`, for a cluster that no `Rig` owns.
     pub(crate) fn on(cluster: &LocalCluster, plan: Plan, seed: u64) -> Load {
         let shared = Arc::new(Shared::default());
         let target = Target { options: cluster.client_options(Some(PATIENCE)), map: cluster.settings().shard_map() };
@@ -175,13 +175,14 @@ pub(crate) fn longest_gap<'a>(answers: impl Iterator<Item = &'a Answered>) -> Du
 }
 
 /// Clients that never give up, so that every answer must be final.
-pub(crate) fn patient(rig: &mut Rig) -> Load {
-    Load::start(rig, Plan { clients: 8, deadline: PATIENCE, ..Plan::default() })
+pub(crate) fn patient(cluster: &mut Rig) -> Load {
+    Load::start(cluster, Plan { clients: 8, deadline: PATIENCE, ..Plan::default() })
 }
 
 pub(crate) fn assert_no_errors(answers: &[Answered]) {
-    let is_fine = |it: &&Answered| matches!(it.status, Status::Committed | Status::Rejected(Reason::ExceedsCredits));
-    let failed: Vec<&Answered> = answers.iter().filter(|it| !is_fine(it)).collect();
+    let is_fine =
+        |answer: &&Answered| matches!(answer.status, Status::Committed | Status::Rejected(Reason::ExceedsCredits));
+    let failed: Vec<&Answered> = answers.iter().filter(|answer| !is_fine(answer)).collect();
     assert!(failed.is_empty(), "{failed:?}");
-    println!("{} transfers, the slowest in {:?}", answers.len(), answers.iter().map(|it| it.took).max());
+    println!("{} transfers, the slowest in {:?}", answers.len(), answers.iter().map(|answer| answer.took).max());
 }

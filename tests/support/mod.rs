@@ -1,4 +1,4 @@
-//! The test rig: clusters of real node processes, and the ways to use, disturb and check them.
+//! Test support: starts clusters of real node processes, sends them requests, injects faults and checks the results.
 
 mod checks;
 pub(crate) mod company;
@@ -79,11 +79,11 @@ pub(crate) fn configuration(nodes: u16, groups: &[&[u16]]) -> String {
     text + PLACEMENT
 }
 
-/// The number in an environment variable, or `usual`.
-pub(crate) fn setting(name: &str, usual: u64) -> u64 {
+/// The number in an environment variable, or `default` if it is not set.
+pub(crate) fn setting(name: &str, default: u64) -> u64 {
     match std::env::var(name) {
         Ok(text) => text.parse().unwrap_or_else(|_| panic!("{name} must be a number")),
-        Err(_) => usual,
+        Err(_) => default,
     }
 }
 
@@ -103,10 +103,10 @@ pub(crate) fn seed(test: &str) -> u64 {
 
 /// Polls until a condition holds.
 #[track_caller]
-pub(crate) fn until(what: &str, mut holds: impl FnMut() -> bool) {
+pub(crate) fn until(description: &str, mut condition: impl FnMut() -> bool) {
     let end = Instant::now() + PATIENCE;
-    while !holds() {
-        assert!(Instant::now() < end, "{what}: not in {PATIENCE:?}");
+    while !condition() {
+        assert!(Instant::now() < end, "{description}: not in {PATIENCE:?}");
         std::thread::sleep(Duration::from_millis(10));
     }
 }
@@ -161,12 +161,12 @@ impl Rig {
         Rig::start_as(Path::new(BINARY), name, text)
     }
 
-    /// The same with nodes that run `executable`.
+    /// Like `start`, with nodes that run `executable`.
     pub(crate) fn start_as(executable: &Path, name: &str, text: &str) -> Rig {
-        let mut rig =
+        let mut cluster =
             Rig::new(executable, name, Settings::parse(text, "cluster.toml").expect("a valid configuration"), false);
-        rig.processes = rig.pids();
-        rig
+        cluster.processes = cluster.pids();
+        cluster
     }
 
     /// The cluster with these settings.
@@ -178,9 +178,9 @@ impl Rig {
     pub(crate) fn with_http(name: &str, text: &str) -> Rig {
         let settings =
             Settings::parse(text, "cluster.toml").expect("a valid configuration").with_tls(TlsMode::Required);
-        let mut rig = Rig::new(Path::new(BINARY), name, settings, true);
-        rig.processes = rig.pids();
-        rig
+        let mut cluster = Rig::new(Path::new(BINARY), name, settings, true);
+        cluster.processes = cluster.pids();
+        cluster
     }
 
     /// Formats and starts the nodes, and waits until every group has a leader.
@@ -226,7 +226,7 @@ impl Rig {
         let rng = Rng::new(seed(std::thread::current().name().unwrap_or(name))).fork();
         let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime");
         runtime.block_on(bring_up(&mut cluster));
-        until("the placement group is founded", || runtime.block_on(cluster.wait_placement(None, PATIENCE)));
+        until("the placement group is bootstrapped", || runtime.block_on(cluster.wait_placement(None, PATIENCE)));
         let client = runtime.block_on(connect(&cluster, 0, Some(PATIENCE)));
         Rig {
             client,
@@ -241,11 +241,11 @@ impl Rig {
     }
 
     /// Waits until a condition holds; clients and nodes continue meanwhile.
-    pub(crate) fn until(&self, what: &str, mut is_so: impl FnMut() -> bool) {
+    pub(crate) fn until(&self, description: &str, mut condition: impl FnMut() -> bool) {
         let end = Instant::now() + PATIENCE;
         self.block_on(async {
-            while !is_so() {
-                assert!(Instant::now() < end, "{what}: not in {PATIENCE:?}");
+            while !condition() {
+                assert!(Instant::now() < end, "{description}: not in {PATIENCE:?}");
                 tokio::time::sleep(PAUSE).await;
             }
         });
@@ -256,8 +256,8 @@ impl Rig {
         self.runtime.block_on(bring_up(&mut self.cluster));
     }
 
-    /// Starts the cluster that `drachma backup recover` has made in this directory, in place of the stopped one. Keep the returned old
-    /// cluster: it reserves the ports, which the new one has, too.
+    /// Starts the cluster that `drachma backup recover` has made in this directory, in place of the stopped one. Keep
+    /// the returned old cluster: it reserves the ports, which the new one has, too.
     #[must_use]
     pub(crate) fn start_recovered(&mut self, directory: &Path) -> LocalCluster {
         let settings = Settings::load(Some(&directory.join("cluster.toml"))).unwrap();
@@ -336,7 +336,7 @@ impl Rig {
         }
     }
 
-    /// The same, to send signals.
+    /// A node's process id, in the form needed to send it a signal.
     pub(crate) fn process(&self, node: NodeId) -> Pid {
         Pid::from_raw(self.pid(node) as i32).expect("not 0")
     }
@@ -429,18 +429,20 @@ impl Rig {
 
     /// Runs a command line that must end with this status. Returns standard output, then standard error.
     pub(crate) fn says(&self, status: i32, line: &str) -> String {
+        // Status 3 means that the command is expected to time out, so don't wait long for that.
         let timeout = if status == 3 { "1s" } else { "30s" };
         let words: Vec<&str> = line.split(' ').chain(["--timeout", timeout]).collect();
         let output = self.cli(&words);
-        let said = text(&output.stdout) + &text(&output.stderr);
-        assert_eq!(output.status.code(), Some(status), "{line}:\n{said}");
-        said
+        let printed = text(&output.stdout) + &text(&output.stderr);
+        assert_eq!(output.status.code(), Some(status), "{line}:\n{printed}");
+        printed
     }
 
+    /// Runs a command line that must exit with `status` and print `part`.
     #[track_caller]
     pub(crate) fn expect(&self, status: i32, line: &str, part: &str) {
-        let said = self.says(status, line);
-        assert!(said.contains(part), "{line}: no `{part}` in:\n{said}");
+        let output = self.says(status, line);
+        assert!(output.contains(part), "{line}: no `{part}` in:\n{output}");
     }
 
     /// A new connection, before Hello. With TLS it is the owner's.

@@ -37,7 +37,7 @@ impl Rig {
         }
     }
 
-    /// The same for an operation that must commit.
+    /// Submits an operation, and asserts that it commits.
     #[track_caller]
     pub(crate) fn must_commit(&self, operation: Operation) {
         assert_eq!(self.submit(operation), Status::Committed);

@@ -69,12 +69,12 @@ impl Scratch {
     #[track_caller]
     pub(crate) fn refused(&self, arguments: &[&str], status: i32, parts: &[&str]) -> String {
         let output = self.run(arguments);
-        let said = String::from_utf8_lossy(&output.stderr).into_owned();
-        assert_eq!(output.status.code(), Some(status), "{arguments:?}: {said}");
+        let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+        assert_eq!(output.status.code(), Some(status), "{arguments:?}: {stderr}");
         for part in parts {
-            assert!(said.contains(part), "{arguments:?}: no `{part}` in: {said}");
+            assert!(stderr.contains(part), "{arguments:?}: no `{part}` in: {stderr}");
         }
-        said
+        stderr
     }
 }
 
@@ -105,7 +105,8 @@ pub(crate) fn content(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     found
 }
 
-/// Everything that a node has logged so far. A running node's thread `stderr` sleeps only when it has nothing left to write.
+/// Everything that a node has logged so far. A running node's thread `stderr` sleeps only when it has nothing left to
+/// write.
 pub(crate) fn read_log(data: &Path, node: NodeId) -> String {
     let read = |path: PathBuf| std::fs::read_to_string(path).unwrap_or_default();
     let threads = format!("/proc/{}/task", read(data.join(format!("{node}/lock"))).trim());
@@ -122,7 +123,7 @@ pub(crate) fn command(directory: &Path, arguments: &[&str]) -> Command {
     command_as(Path::new(BINARY), directory, arguments)
 }
 
-/// The same with another program.
+/// Like `command`, with another program.
 pub(crate) fn command_as(program: &Path, directory: &Path, arguments: &[&str]) -> Command {
     let mut command = Command::new(program);
     command.args(arguments).current_dir(directory);

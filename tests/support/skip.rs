@@ -1,4 +1,5 @@
-//! The one way for a Rust test to leave out a check. The test programs of `bench` and the simulator include this file, too.
+//! The one way for a Rust test to leave out a check. The test programs of `bench` and the simulator include this file,
+//! too.
 
 use std::io::Write;
 
@@ -9,6 +10,7 @@ pub(crate) fn skip(why: &str) {
     let thread = std::thread::current();
     let why = why.split_whitespace().collect::<Vec<_>>().join(" ");
     let line = format!("\nskipped: {}: {why}\n", thread.name().unwrap_or("a test"));
-    // Not `eprintln!`, whose output the harness hides if the test passes. One write, so that no other test splits the line.
+    // Not `eprintln!`, whose output the harness hides if the test passes. One write, so that no other test splits the
+    // line.
     std::io::stderr().write_all(line.as_bytes()).expect("standard error is open");
 }

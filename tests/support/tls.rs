@@ -16,19 +16,20 @@ use rustls::{ClientConfig, ClientConnection};
 
 use super::{Line, PATIENCE, Rig, client_hello, configuration, until};
 
-/// Append this to a configuration for a cluster with TLS. The rig's client, commands and callers are then `owner`.
+/// Append this to a configuration to require TLS. The test cluster's client, commands and raw connections then act as
+/// `owner`.
 pub(crate) const TLS: &str = "[tls]\nmode = \"required\"\n";
 
 impl Rig {
     /// As [`Rig::small`], with TLS and these users; see [`Rig::add_users`].
     pub(crate) fn secure(name: &str, users: &[&str]) -> Rig {
-        let rig = Rig::start(name, &(configuration(3, &[&[1, 2, 3], &[1, 2, 3]]) + TLS));
-        rig.add_users(users);
-        rig
+        let cluster = Rig::start(name, &(configuration(3, &[&[1, 2, 3], &[1, 2, 3]]) + TLS));
+        cluster.add_users(users);
+        cluster
     }
 
-    /// Adds users, and waits until all nodes know them. Each is given by the arguments of `drachma access cert user`, such as
-    /// `payments --role poster --ledgers 1,2 --names all --keys orders`.
+    /// Adds users, and waits until all nodes know them. Each is given by the arguments of `drachma access cert user`,
+    /// such as `payments --role poster --ledgers 1,2 --names all --keys orders`.
     pub(crate) fn add_users(&self, users: &[&str]) {
         for user in users {
             self.says(0, &format!("access cert user {user}"));
@@ -37,7 +38,7 @@ impl Rig {
 
     /// The URL of a node's HTTP API, such as `http://127.0.0.1:7100`.
     pub(crate) fn http(&self, node: NodeId) -> String {
-        self.cluster.http_url(node).expect("a rig with HTTP")
+        self.cluster.http_url(node).expect("a cluster with HTTP")
     }
 
     /// The owner's token.
@@ -48,8 +49,8 @@ impl Rig {
         self.cluster.owner_token().unwrap().as_str().to_owned()
     }
 
-    /// Creates tokens, and waits until all nodes know them. Each is given by the arguments of `drachma access token create`, such as
-    /// `shop --role poster --ledgers 978 --names shop`.
+    /// Creates tokens, and waits until all nodes know them. Each is given by the arguments of
+    /// `drachma access token create`, such as `shop --role poster --ledgers 978 --names shop`.
     pub(crate) fn tokens<const N: usize>(&self, users: [&str; N]) -> [String; N] {
         users.map(|user| self.says(0, &format!("access token create {user}")).lines().next().unwrap().to_owned())
     }

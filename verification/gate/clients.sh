@@ -36,7 +36,7 @@ step_clients() {
   DRACHMA_BIN=$(realpath "$drachma") "$venv/bin/pytest" -q clients/tests -k 'not generate'
 }
 
-# The Java client of docs/guides/generate-a-client.md.
+# The Java client of docs/guides/http.md#generate-a-client.
 step_generated() {
   local venv=${DRACHMA_VENV:-$PWD/clients/python/.venv}
   command -v javac >/dev/null && [ -x "$venv/bin/pytest" ] || skip "it needs javac, and the step python"

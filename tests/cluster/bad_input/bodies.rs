@@ -63,9 +63,9 @@ fn every_call(deadline: Span) -> Vec<Call> {
 
 #[test]
 fn every_call_to_every_group_with_every_deadline_is_answered() {
-    let mut rig = Rig::small("calls");
-    for node in rig.nodes() {
-        let mut line = rig.caller(node);
+    let mut cluster = Rig::small("calls");
+    for node in cluster.nodes() {
+        let mut line = cluster.caller(node);
         for group in [0, 1, 2, 3, u16::MAX] {
             for deadline in [0, 1, 5_000_000, u64::MAX] {
                 for call in every_call(Span(deadline)) {
@@ -86,25 +86,25 @@ fn every_call_to_every_group_with_every_deadline_is_answered() {
             }
         }
     }
-    rig.assert_unharmed();
+    cluster.assert_unharmed();
 }
 
 #[test]
 fn a_deadline_of_zero_is_over_at_once() {
-    let mut rig = Rig::small("deadline");
-    let leader = rig.leader(1);
-    let mut line = rig.caller(leader);
+    let mut cluster = Rig::small("deadline");
+    let leader = cluster.leader(1);
+    let mut line = cluster.caller(leader);
     let command = |kind, body| Call::Command(ClientCommand { deadline: Span(0), ..raw_command(kind, 1, body) });
     let local = to_vec(&vec![transfer(1, 1, 2, 1)]);
     let across = to_vec(&vec![transfer(2, 1, 1001, 1)]);
-    let before = rig.settled();
+    let before = cluster.settled();
     assert_eq!(line.refused(1, command(CommandKind::Transfers, local)), Why::Expired);
     let Response::Transfers(done) = line.answer(1, command(CommandKind::TransfersAcross, across)) else {
         panic!("no batch")
     };
     assert_eq!(done.items.iter().map(|item| item.result).collect::<Vec<_>>(), [TransferResult::Unknown]);
-    assert_eq!(rig.settled(), before);
-    rig.assert_unharmed();
+    assert_eq!(cluster.settled(), before);
+    cluster.assert_unharmed();
 }
 
 fn why(response: &Response) -> Option<Why> {
@@ -116,11 +116,11 @@ fn why(response: &Response) -> Option<Why> {
 
 #[test]
 fn a_request_that_is_cut_off_or_has_a_rest_or_an_unknown_tag_is_malformed() {
-    let mut rig = Rig::small("requests");
-    let before = rig.settled();
-    let leader = rig.leader(1);
+    let mut cluster = Rig::small("requests");
+    let before = cluster.settled();
+    let leader = cluster.leader(1);
     let refused = |what: &str, body: &[u8]| {
-        let mut line = rig.caller(leader);
+        let mut line = cluster.caller(leader);
         line.say(&raw_frame(Kind::Request as u16, 9, body));
         assert_eq!(line.refusal(), Refusal::Malformed, "{what}");
     };
@@ -145,8 +145,8 @@ fn a_request_that_is_cut_off_or_has_a_rest_or_an_unknown_tag_is_malformed() {
     // Announces four thousand million ids in nine bytes.
     refused("an endless array", &[0x92, 1, 0x92, 6, 0x92, 10, 0x91, 0xdd, 0xff, 0xff, 0xff, 0xff, 0x92, 1, 1]);
     refused("nested arrays", &[0x91; 4_000]);
-    assert_eq!(rig.settled(), before);
-    rig.assert_unharmed();
+    assert_eq!(cluster.settled(), before);
+    cluster.assert_unharmed();
 }
 
 /// Bodies that are not lists of `item`, with the count to send with them.
@@ -194,10 +194,10 @@ fn session(line: &mut Line) -> Session {
 
 #[test]
 fn a_command_whose_body_is_not_what_the_envelope_says_is_refused_by_all_replicas_alike() {
-    let mut rig = Rig::small("commands");
-    let before = rig.settled();
-    let leader = rig.leader(1);
-    let mut line = rig.caller(leader);
+    let mut cluster = Rig::small("commands");
+    let before = cluster.settled();
+    let leader = cluster.leader(1);
+    let mut line = cluster.caller(leader);
     let session = session(&mut line);
     let local = to_vec(&transfer(1, 1, 2, 1));
     let across = to_vec(&transfer(1, 1, 1001, 1));
@@ -231,19 +231,19 @@ fn a_command_whose_body_is_not_what_the_envelope_says_is_refused_by_all_replicas
         let why = line.refused(1, Call::Command(raw_command(CommandKind::Register, 1, body)));
         assert_eq!(why, Why::Malformed, "Register: {what}");
     }
-    assert_eq!(rig.settled(), before);
-    rig.assert_unharmed();
+    assert_eq!(cluster.settled(), before);
+    cluster.assert_unharmed();
 }
 
 #[test]
 fn whatever_bytes_a_command_has_it_is_answered_and_the_replicas_agree() {
     const ROUNDS: u64 = 2_000;
-    let mut rig = Rig::small("mutated");
+    let mut cluster = Rig::small("mutated");
     let seed = u64::from(std::process::id());
     println!("seed {seed}");
     let mut rng = Rng::new(seed);
-    let leader = rig.leader(1);
-    let mut line = rig.caller(leader);
+    let leader = cluster.leader(1);
+    let mut line = cluster.caller(leader);
     let session = session(&mut line);
     let new = |id| NewAccount { id: AccountId(id), ledger: 1, code: 1, flags: Flags::NONE, ..NewAccount::default() };
     let good = [
@@ -294,5 +294,5 @@ fn whatever_bytes_a_command_has_it_is_answered_and_the_replicas_agree() {
     }
     println!("{done} were carried out, {malformed} malformed");
     assert!(done > 0 && malformed > 0);
-    rig.assert_unharmed();
+    cluster.assert_unharmed();
 }

@@ -45,11 +45,11 @@ fn an_even_number_of_replicas_is_allowed_and_warned_about() {
     let scratch = Scratch::new("even");
     scratch.file("cluster.toml", &configuration(4, &[&[1, 2, 3, 4], &[1, 2]]));
     let output = scratch.run(&["cluster", "config", "check"]);
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert_eq!(output.status.code(), Some(0), "{said}");
+    let printed = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(0), "{printed}");
     for (group, replicas, less) in [("g1", 4, 3), ("g2", 2, 1)] {
         let warning = format!("warning: cluster.toml: {group} has {replicas} replicas: it survives no more failures");
-        assert!(said.contains(&format!("{warning} than with {less}")), "{said}");
+        assert!(printed.contains(&format!("{warning} than with {less}")), "{printed}");
     }
 }
 
@@ -65,8 +65,8 @@ fn a_port_in_use_is_named_and_nothing_is_changed_or_left_running() {
     scratch.initialize();
     let before = scratch.content();
     assert!(before.len() > 3, "formatted");
-    let said = format!("cannot listen on {address}");
-    scratch.refused(&["node", "--id", "n1"], 2, &[&said, "is the node already running?"]);
+    let output = format!("cannot listen on {address}");
+    scratch.refused(&["node", "--id", "n1"], 2, &[&output, "is the node already running?"]);
     assert_eq!(scratch.content(), before);
     let taken = [
         &format!("{address} is in use, so n1 cannot listen on it"),

@@ -66,12 +66,12 @@ fn an_edited_configuration_shuts_nobody_out() {
     let port = free_port();
     let output = |arguments: &[&str]| {
         let output = scratch.run(arguments);
-        let said = String::from_utf8_lossy(&output.stderr).into_owned();
-        assert_eq!(output.status.code(), Some(0), "{arguments:?}: {said}");
-        (String::from_utf8(output.stdout).unwrap(), said)
+        let printed = String::from_utf8_lossy(&output.stderr).into_owned();
+        assert_eq!(output.status.code(), Some(0), "{arguments:?}: {printed}");
+        (String::from_utf8(output.stdout).unwrap(), printed)
     };
     scratch.file("cluster.toml", &text(port, "one", 11).replace("[\"n2\"]", "[\"n1\", \"n2\"]"));
-    let (_, said) = output(&["up", "--detach", "--timeout", "30s"]);
+    let (_, printed) = output(&["up", "--detach", "--timeout", "30s"]);
     for part in [
         "warning: cluster.toml: only addresses",
         "  - data set of 20 accounts with 10 each\n",
@@ -79,7 +79,7 @@ fn an_edited_configuration_shuts_nobody_out() {
         "  - group g2 of n2\n",
         "  + group g2 of n1 n2\n",
     ] {
-        assert!(said.contains(part), "{said}");
+        assert!(printed.contains(part), "{printed}");
     }
     assert_eq!(output(&["balance", "1"]).0, "10\n");
     // A client that does not find the directories knows only the name.
@@ -91,13 +91,13 @@ fn an_edited_configuration_shuts_nobody_out() {
     std::fs::remove_dir_all(scratch.0.join("data/n1")).unwrap();
     let _n1 = Running(command(&scratch.0, N1).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap());
     until("n1 has a directory", || scratch.0.join("data/n1/identity").exists());
-    let founded = |node: &str| {
+    let bootstrapped = |node: &str| {
         let text = std::fs::read_to_string(scratch.0.join("data").join(node).join("identity")).unwrap();
         let cluster = text.lines().find(|line| line.starts_with("cluster ")).unwrap().to_owned();
         (cluster, text.split_once("founding").unwrap().1.to_owned())
     };
     let balance = "initial_balance = \"10\"";
-    assert!(founded("n1").0 == founded("n2").0 && founded("n1").1.contains(balance));
+    assert!(bootstrapped("n1").0 == bootstrapped("n2").0 && bootstrapped("n1").1.contains(balance));
     output(&["down"]);
 }
 

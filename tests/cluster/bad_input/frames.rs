@@ -32,18 +32,18 @@ fn request_of(total: usize) -> Vec<u8> {
 
 #[test]
 fn a_frame_at_each_limit_passes_and_one_byte_more_is_too_large() {
-    let mut rig = Rig::small("limits");
-    let before = rig.settled();
-    let leader = rig.leader(1);
+    let mut cluster = Rig::small("limits");
+    let before = cluster.settled();
+    let leader = cluster.leader(1);
     // A real Hello is smaller than its limit. A frame at the limit is read and found malformed.
     for (total, refusal) in [(LIMIT_HELLO, Refusal::Malformed), (LIMIT_HELLO + 1, Refusal::TooLarge)] {
-        let mut line = rig.line(leader);
+        let mut line = cluster.line(leader);
         line.say(&raw_frame(Kind::Hello as u16, 0, &vec![0; total - frame::HEADER]));
         assert_eq!(line.refusal(), refusal, "{total}");
     }
     // The largest request goes through the log of every replica: chosen, applied, and rejected by all of them in the
     // same way.
-    let mut line = rig.caller(leader);
+    let mut line = cluster.caller(leader);
     line.say(&request_of(LIMIT_CLIENT));
     match line.hear() {
         Heard::Answer(5, Response::Refused(refused)) => assert_eq!(refused.why, Why::Malformed),
@@ -52,34 +52,34 @@ fn a_frame_at_each_limit_passes_and_one_byte_more_is_too_large() {
     // Refused as soon as its length has arrived: before the rest, and before memory is allocated.
     line.say(&request_of(LIMIT_CLIENT + 1)[..8]);
     assert_eq!(line.refusal(), Refusal::TooLarge);
-    assert_eq!(rig.count(leader, "frames_too_large"), 2);
+    assert_eq!(cluster.count(leader, "frames_too_large"), 2);
     for announced in [0u32, 11, u32::MAX] {
-        let mut line = rig.caller(leader);
+        let mut line = cluster.caller(leader);
         let mut bytes = announced.to_be_bytes().to_vec();
         bytes.resize(64, 0);
         line.say(&bytes);
         let refusal = line.refusal();
         assert_eq!(refusal, if announced == u32::MAX { Refusal::TooLarge } else { Refusal::Malformed });
     }
-    assert_eq!(rig.settled(), before);
-    rig.assert_unharmed();
+    assert_eq!(cluster.settled(), before);
+    cluster.assert_unharmed();
 }
 
 #[test]
 fn damaged_unknown_and_unexpected_frames_close_the_connection_with_a_word_and_are_counted() {
-    let mut rig = Rig::small("frames");
-    let before = rig.settled();
+    let mut cluster = Rig::small("frames");
+    let before = cluster.settled();
     let map = to_vec(&Request { group: GroupId::NONE, call: Call::Map(MapCall::default()) });
     let good = raw_frame(Kind::Request as u16, 1, &map);
     // Flips every bit of the checksum and of the bytes it covers, one at a time. The length has a separate check.
     for bit in 32..good.len() * 8 {
-        let mut line = rig.caller(N1);
+        let mut line = cluster.caller(N1);
         let mut bad = good.clone();
         bad[bit / 8] ^= 1 << (bit % 8);
         line.say(&bad);
         assert_eq!(line.refusal(), Refusal::Malformed, "bit {bit}");
     }
-    assert_eq!(rig.count(N1, "frames_bad_checksum"), (good.len() * 8 - 32) as u64);
+    assert_eq!(cluster.count(N1, "frames_bad_checksum"), (good.len() * 8 - 32) as u64);
     let version = |version, flags| {
         let mut bad = good.clone();
         bad[10] = version;
@@ -103,24 +103,24 @@ fn damaged_unknown_and_unexpected_frames_close_the_connection_with_a_word_and_ar
         raw_frame(Kind::Request as u16, 1, &[]),
     ];
     for (n, bytes) in unexpected.iter().enumerate() {
-        let mut line = rig.caller(N1);
+        let mut line = cluster.caller(N1);
         line.say(bytes);
         assert_eq!(line.refusal(), Refusal::Malformed, "{n}");
     }
     // The same before Hello, when only Hello is accepted.
     for bytes in unexpected.iter().filter(|bytes| !bytes.starts_with(&hello_frame(&client_hello())[..8])).chain([&good])
     {
-        let mut line = rig.line(N1);
+        let mut line = cluster.line(N1);
         line.say(bytes);
         assert_eq!(line.refusal(), Refusal::Malformed);
     }
     // Two requests with the same correlation id: the second cannot be distinguished from the first.
-    let mut line = rig.caller(N1);
+    let mut line = cluster.caller(N1);
     let read = |line: &mut Line| {
         let body = to_vec(&vec![transfer(1, 199_999, 199_998, 1)]);
         line.ask(3, 1, Call::Command(raw_command(CommandKind::Transfers, 1, body)));
     };
-    let leader = rig.leader(1);
+    let leader = cluster.leader(1);
     if leader == N1 {
         read(&mut line);
         read(&mut line);
@@ -132,16 +132,16 @@ fn damaged_unknown_and_unexpected_frames_close_the_connection_with_a_word_and_ar
             }
         }
     }
-    let after = rig.settled();
+    let after = cluster.settled();
     assert_eq!(after[&GroupId(2)], before[&GroupId(2)]);
     assert_eq!(after[&GroupId(1)].ledgers, before[&GroupId(1)].ledgers);
-    rig.assert_unharmed();
+    cluster.assert_unharmed();
 }
 
 #[test]
 fn garbage_on_the_port_is_refused_before_and_after_hello() {
-    let mut rig = Rig::small("garbage");
-    let before = rig.settled();
+    let mut cluster = Rig::small("garbage");
+    let before = cluster.settled();
     let seed = u64::from(std::process::id());
     println!("seed {seed}");
     let mut rng = Rng::new(seed);
@@ -154,8 +154,8 @@ fn garbage_on_the_port_is_refused_before_and_after_hello() {
     ];
     texts.extend((0..60).map(|_| (0..rng.below(9_000) + 24).map(|_| rng.next_u64() as u8).collect()));
     for (n, text) in texts.iter().enumerate() {
-        for node in rig.nodes() {
-            let mut line = rig.line(node);
+        for node in cluster.nodes() {
+            let mut line = cluster.line(node);
             if n % 2 == 1 {
                 line.hello();
             }
@@ -171,25 +171,25 @@ fn garbage_on_the_port_is_refused_before_and_after_hello() {
             }
         }
     }
-    assert_eq!(rig.settled(), before);
-    rig.assert_unharmed();
+    assert_eq!(cluster.settled(), before);
+    cluster.assert_unharmed();
 }
 
 #[test]
 fn a_non_member_is_refused_as_a_peer_and_another_cluster_as_anything() {
-    let mut rig = Rig::small("stranger");
-    let cluster = rig.cluster.settings().cluster_id();
+    let mut cluster = Rig::small("stranger");
+    let cluster_id = cluster.cluster.settings().cluster_id();
     let peer = Hello {
         lowest: 1,
         highest: frame::NEWEST,
-        cluster: Some(cluster),
+        cluster: Some(cluster_id),
         caller: Caller::Peer,
         node: Some(NodeId(9)),
         directory: Some(DirectoryId(1)),
         process: None,
         token: None,
     };
-    let other = Some(ClusterId(cluster.0 ^ 1));
+    let other = Some(ClusterId(cluster_id.0 ^ 1));
     let cases = [
         (peer.clone(), Refusal::Stranger),
         (Hello { node: Some(N1), ..peer.clone() }, Refusal::Stranger),
@@ -204,61 +204,62 @@ fn a_non_member_is_refused_as_a_peer_and_another_cluster_as_anything() {
         (Hello { lowest: 2, highest: 1, ..client_hello() }, Refusal::Version),
     ];
     for (hello, refusal) in &cases {
-        let mut line = rig.line(N1);
+        let mut line = cluster.line(N1);
         line.say(&hello_frame(hello));
         assert_eq!(line.refusal(), *refusal, "{hello:?}");
     }
-    assert_eq!(rig.count(N1, "hello_refused"), cases.len() as u64);
+    assert_eq!(cluster.count(N1, "hello_refused"), cases.len() as u64);
     // A connection accepted as a peer may neither send client requests nor anything that is not a message.
     for bytes in [request_of(100_000), raw_frame(Kind::Paxos as u16, 0, &[0xc1]), raw_frame(Kind::Txn as u16, 0, b"x")]
     {
-        let mut line = rig.line(N1);
+        let mut line = cluster.line(N1);
         line.say(&hello_frame(&Hello { node: Some(NodeId(2)), ..peer.clone() }));
         assert!(matches!(line.hear(), Heard::Welcome));
         line.say(&bytes);
         assert_eq!(line.refusal(), Refusal::Malformed);
     }
-    rig.assert_unharmed();
+    cluster.assert_unharmed();
 }
 
 #[test]
 fn a_node_that_comes_back_with_another_directory_is_no_voter() {
-    let mut rig = Rig::small("wiped");
-    rig.assert_serves(1);
+    let mut cluster = Rig::small("wiped");
+    cluster.assert_serves(1);
     let n3 = NodeId(3);
-    rig.cluster.kill(n3).expect("killed");
-    let data = rig.cluster.data().to_owned();
+    cluster.cluster.kill(n3).expect("killed");
+    let data = cluster.cluster.data().to_owned();
     std::fs::remove_dir_all(data.join("n3")).expect("removed");
-    rig.cluster.start(n3).expect("started");
-    let Rig { cluster, client, .. } = &mut rig;
+    cluster.cluster.start(n3).expect("started");
+    let Rig { cluster: local, client, .. } = &mut cluster;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-    runtime.block_on(cluster.wait_ready(n3, PATIENCE)).expect("it serves, and says what it is");
+    runtime.block_on(local.wait_ready(n3, PATIENCE)).expect("it serves, and says what it is");
     drop(client.clone());
     let end = Instant::now() + PATIENCE;
     loop {
-        let status = rig.replica(n3, 1);
+        let status = cluster.replica(n3, 1);
         if status.foreign {
             break;
         }
         assert!(Instant::now() < end, "{status:?}");
     }
-    rig.assert_serves(2);
+    cluster.assert_serves(2);
     // Without another voter there is no majority; the non-member does not count.
-    let leader = rig.leader(1);
+    let leader = cluster.leader(1);
     let other = [N1, NodeId(2)].into_iter().find(|node| *node != leader).expect("one of two");
-    rig.cluster.kill(other).expect("killed");
-    let answer = rig.block_on(rig.client.transfer(transfer(77, 1, 2, 1), Some(std::time::Duration::from_secs(2))));
+    cluster.cluster.kill(other).expect("killed");
+    let answer =
+        cluster.block_on(cluster.client.transfer(transfer(77, 1, 2, 1), Some(std::time::Duration::from_secs(2))));
     assert!(!answer.status.is_final(), "{answer:?}");
-    rig.cluster.start(other).expect("started");
-    let answer = rig.block_on(rig.client.transfer(transfer(77, 1, 2, 1), Some(PATIENCE)));
+    cluster.cluster.start(other).expect("started");
+    let answer = cluster.block_on(cluster.client.transfer(transfer(77, 1, 2, 1), Some(PATIENCE)));
     assert_eq!(answer.status, drachma_client::Status::Committed);
 }
 
 #[test]
 fn a_client_that_never_reads_is_cut_off_and_nobody_else_notices() {
-    let mut rig = Rig::small("unread");
-    let leader = rig.leader(1);
-    let line = rig.caller(leader);
+    let mut cluster = Rig::small("unread");
+    let leader = cluster.leader(1);
+    let line = cluster.caller(leader);
     let mut frames = Vec::new();
     for correlation in 0..1_000 {
         let call = Call::Operator(OperatorCall::NodeStatus(NoArguments {}));
@@ -266,7 +267,7 @@ fn a_client_that_never_reads_is_cut_off_and_nobody_else_notices() {
     }
     // The node continues to read until too many responses are waiting; then it closes the connection.
     let began = Instant::now();
-    let mut said = 0u64;
+    let mut output = 0u64;
     let one = frames.len() / 1_000;
     loop {
         for at in frames.chunks_exact_mut(one) {
@@ -277,12 +278,12 @@ fn a_client_that_never_reads_is_cut_off_and_nobody_else_notices() {
         if line.stream().write_all(&frames).is_err() {
             break;
         }
-        said += 1_000;
-        assert!(began.elapsed() < PATIENCE, "after {said} requests it is still listened to");
-        if said.is_multiple_of(10_000) {
-            rig.assert_serves(u128::from(said));
+        output += 1_000;
+        assert!(began.elapsed() < PATIENCE, "after {output} requests it is still listened to");
+        if output.is_multiple_of(10_000) {
+            cluster.assert_serves(u128::from(output));
         }
     }
-    assert_eq!(rig.count(leader, "slow_clients_disconnected"), 1, "after {said} requests");
-    rig.assert_unharmed();
+    assert_eq!(cluster.count(leader, "slow_clients_disconnected"), 1, "after {output} requests");
+    cluster.assert_unharmed();
 }

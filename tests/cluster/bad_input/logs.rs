@@ -12,15 +12,18 @@ const N1: NodeId = NodeId(1);
 
 /// A single node that was shut down gracefully after some transfers.
 fn stopped(name: &str) -> Rig {
-    let mut rig = Rig::start(name, &configuration(1, &[&[1], &[1]]));
+    let mut cluster = Rig::start(name, &configuration(1, &[&[1], &[1]]));
     let transfers: Vec<_> = (1..=40).map(|n| transfer(n, n, n + 980, 1)).collect();
-    let answers = rig.block_on(rig.client.transfers(&transfers, Some(PATIENCE)));
+    let answers = cluster.block_on(cluster.client.transfers(&transfers, Some(PATIENCE)));
     assert!(answers.iter().all(|answer| answer.status == Status::Committed), "{answers:?}");
     // With the next entries, the log records that these are chosen.
-    assert_eq!(rig.block_on(rig.client.transfer(transfer(41, 41, 1021, 1), Some(PATIENCE))).status, Status::Committed);
-    until("the node has a summary", || rig.cluster.data().join("n1/summary").exists());
-    rig.cluster.stop_all().unwrap();
-    rig
+    assert_eq!(
+        cluster.block_on(cluster.client.transfer(transfer(41, 41, 1021, 1), Some(PATIENCE))).status,
+        Status::Committed
+    );
+    until("the node has a summary", || cluster.cluster.data().join("n1/summary").exists());
+    cluster.cluster.stop_all().unwrap();
+    cluster
 }
 
 fn write(path: &Path, bytes: impl AsRef<[u8]>) {
@@ -32,7 +35,7 @@ fn the_log_of_another_directory_is_refused_and_left_as_it_is() {
     // Same cluster, same node, same groups; only the directory's random id differs.
     let one = stopped("mine");
     let other = stopped("foreign");
-    let [own, foreign] = [&one, &other].map(|rig| rig.cluster.data().join("n1"));
+    let [own, foreign] = [&one, &other].map(|cluster| cluster.cluster.data().join("n1"));
     std::fs::remove_dir_all(own.join("segments")).unwrap();
     for name in ["segments", "summary"] {
         std::fs::rename(foreign.join(name), own.join(name)).unwrap();
@@ -53,23 +56,23 @@ fn the_log_of_another_directory_is_refused_and_left_as_it_is() {
 
 #[test]
 fn lost_entries_are_named_and_what_is_put_back_is_all_there() {
-    let mut rig = stopped("restored");
-    let segments = content(&rig.cluster.data().join("n1/segments"));
+    let mut cluster = stopped("restored");
+    let segments = content(&cluster.cluster.data().join("n1/segments"));
     let used: Vec<_> = segments.iter().filter(|(_, bytes)| bytes.starts_with(b"DRACHLOG")).collect();
     for (path, _) in used.iter() {
         write(path, "From: me\nTo: you\n");
     }
-    rig.cluster.start(N1).unwrap();
+    cluster.cluster.start(N1).unwrap();
     until("the replica names its lost entries", || {
-        let status = rig.try_ask(N1, GroupId(1), OperatorCall::ReplicaStatus(NoArguments {}));
+        let status = cluster.try_ask(N1, GroupId(1), OperatorCall::ReplicaStatus(NoArguments {}));
         let Some(OperatorAnswer::ReplicaStatus(status)) = status else { return false };
         status.damage.holes.iter().any(|hole| hole.is_lost && hole.what == "log entries")
     });
-    rig.cluster.stop_all().unwrap();
+    cluster.cluster.stop_all().unwrap();
     for (path, bytes) in used.iter() {
         write(path, bytes);
     }
-    rig.start_node(N1);
-    let answer = rig.block_on(rig.client.transfer(transfer(7, 7, 987, 1), Some(PATIENCE)));
+    cluster.start_node(N1);
+    let answer = cluster.block_on(cluster.client.transfer(transfer(7, 7, 987, 1), Some(PATIENCE)));
     assert_eq!((answer.status, answer.replayed), (Status::Committed, true));
 }

@@ -83,16 +83,16 @@ fn attack(hello: &Hello, from: NodeId, to: NodeId, message: &Message) -> Vec<u8>
 
 #[test]
 fn forged_messages_of_a_node_reach_no_role_without_its_certificate() {
-    let mut rig = Rig::secure("forged", &[]);
-    let before = rig.settled();
-    let leader = rig.leader(1);
-    let followers: Vec<NodeId> = rig.nodes().into_iter().filter(|node| *node != leader).collect();
+    let mut cluster = Rig::secure("forged", &[]);
+    let before = cluster.settled();
+    let leader = cluster.leader(1);
+    let followers: Vec<NodeId> = cluster.nodes().into_iter().filter(|node| *node != leader).collect();
     let victim = followers[0];
     let other = followers[1];
-    let status = || rig.replica(victim, 1);
-    let authority = std::fs::read_to_string(rig.identity("ca")).unwrap();
+    let status = || cluster.replica(victim, 1);
+    let authority = std::fs::read_to_string(cluster.identity("ca")).unwrap();
     let foreign = Company::new().issue(&[&format!("{leader}.node.drachma"), "node.drachma"]);
-    let plain = || Line::open(&rig.address(victim));
+    let plain = || Line::open(&cluster.address(victim));
     let ballot = Ballot { replica: ReplicaId(leader.0.into()), ..status().promise };
     let forgeries = forgeries(ballot, status().length);
     for (what, message) in &forgeries {
@@ -100,11 +100,11 @@ fn forged_messages_of_a_node_reach_no_role_without_its_certificate() {
             (plain(), Some("requires TLS")),
             (plain().with_tls(unchecked(&authority, None)), None),
             (plain().with_tls(unchecked(&authority, Some(&foreign))), None),
-            (rig.line_as("owner", victim), Some("has the certificate of a user")),
-            (rig.line_as(&other.to_string(), victim), Some("has the certificate of n")),
+            (cluster.line_as("owner", victim), Some("has the certificate of a user")),
+            (cluster.line_as(&other.to_string(), victim), Some("has the certificate of n")),
         ];
         for (mut line, expected) in callers {
-            line.say(&attack(&rig.hello_of(leader), leader, victim, message));
+            line.say(&attack(&cluster.hello_of(leader), leader, victim, message));
             match (line.hear(), expected) {
                 (Heard::Goodbye(word), Some(text)) if word.refusal == Refusal::Stranger && word.text.contains(text) => {
                 }
@@ -112,21 +112,21 @@ fn forged_messages_of_a_node_reach_no_role_without_its_certificate() {
                 wrong => panic!("{what}: {wrong:?}"),
             }
         }
-        let mut user = rig.line_as("owner", victim);
+        let mut user = cluster.line_as("owner", victim);
         user.say(&attack(&client_hello(), leader, victim, message));
         assert!(matches!(user.hear(), Heard::Welcome));
         assert_eq!(user.refusal(), Refusal::Malformed, "{what}, after a client's Hello");
     }
-    assert_eq!(rig.count(victim, "peer_messages_misrouted"), 0);
+    assert_eq!(cluster.count(victim, "peer_messages_misrouted"), 0);
     assert!(status().promise.round < 1_000);
-    assert!(rig.log(victim).contains("audit: refused a connection"));
+    assert!(cluster.log(victim).contains("audit: refused a connection"));
 
     // With the right certificate the same bytes arrive.
-    let mut genuine = rig.line_as(&leader.to_string(), victim);
-    genuine.say(&attack(&rig.hello_of(leader), leader, victim, &forgeries[0].1));
-    until("the message arrives", || rig.count(victim, "peer_messages_misrouted") == 1);
-    assert_eq!(rig.settled(), before);
-    rig.assert_unharmed();
+    let mut genuine = cluster.line_as(&leader.to_string(), victim);
+    genuine.say(&attack(&cluster.hello_of(leader), leader, victim, &forgeries[0].1));
+    until("the message arrives", || cluster.count(victim, "peer_messages_misrouted") == 1);
+    assert_eq!(cluster.settled(), before);
+    cluster.assert_unharmed();
 }
 
 /// Plays n1 for one caller, with this identity. Returns the number of bytes that the caller has entrusted to it.
@@ -167,12 +167,12 @@ fn a_client_sends_no_request_to_a_rogue_node() {
 
 #[test]
 fn a_node_sends_nothing_to_another_node_at_its_peers_address() {
-    let mut rig = Rig::secure("impostor", &[]);
-    rig.cluster.kill(NodeId(1)).unwrap();
-    let listener = TcpListener::bind(rig.address(NodeId(1))).unwrap();
-    let stolen = std::fs::read_to_string(rig.identity("n2")).unwrap();
+    let mut cluster = Rig::secure("impostor", &[]);
+    cluster.cluster.kill(NodeId(1)).unwrap();
+    let listener = TcpListener::bind(cluster.address(NodeId(1))).unwrap();
+    let stolen = std::fs::read_to_string(cluster.identity("n2")).unwrap();
     until("n3 reports the wrong certificate", || {
         assert_eq!(play_node(&listener, &stolen), 0);
-        rig.log(NodeId(3)).contains("link refused")
+        cluster.log(NodeId(3)).contains("link refused")
     });
 }

@@ -41,8 +41,8 @@ fn new_account(id: u128, ledger: u32, flags: Flags) -> NewAccount {
 
 #[test]
 fn what_cannot_be_moved_is_rejected_with_its_reason_for_ever_and_moves_nothing() {
-    let mut rig = Rig::small("rejected");
-    rig.create(&[
+    let mut cluster = Rig::small("rejected");
+    cluster.create(&[
         new_account(100_001, 2, Flags::NONE),
         new_account(200_001, 2, Flags::NONE),
         new_account(100_002, 1, Flags::CLOSED),
@@ -50,7 +50,7 @@ fn what_cannot_be_moved_is_rejected_with_its_reason_for_ever_and_moves_nothing()
         new_account(100_003, 1, Flags::CREDITS_MUST_NOT_EXCEED_DEBITS),
         new_account(200_003, 1, Flags::CREDITS_MUST_NOT_EXCEED_DEBITS),
     ]);
-    let before = rig.settled();
+    let before = cluster.settled();
     // Within g1, and from g1 to g2.
     let cases = [
         (transfer(1, 1, 2, 0), Reason::ZeroAmount),
@@ -75,27 +75,27 @@ fn what_cannot_be_moved_is_rejected_with_its_reason_for_ever_and_moves_nothing()
         (transfer(20, 1, 200_002, 1), Reason::Closed),
     ];
     for (transfer, reason) in cases {
-        rig.assert_rejected(transfer, reason);
+        cluster.assert_rejected(transfer, reason);
         // Final: the same id gets the same response, whatever has changed since.
-        rig.assert_rejected(transfer, reason);
-        assert_eq!(rig.outcome(transfer.id.0, transfer.debit.0), Some(Outcome::Rejected(reason)), "{transfer:?}");
+        cluster.assert_rejected(transfer, reason);
+        assert_eq!(cluster.outcome(transfer.id.0, transfer.debit.0), Some(Outcome::Rejected(reason)), "{transfer:?}");
     }
     // Its id would belong to an account without an owner, so no group has a record of it.
-    rig.assert_rejected(transfer(21, 5_000, 1, 1), Reason::NoSuchAccount);
+    cluster.assert_rejected(transfer(21, 5_000, 1, 1), Reason::NoSuchAccount);
     let mut expected = before.clone();
     expected.get_mut(&G1).unwrap().ids += cases.len() as u64;
     // A participant that has voted yes keeps the outcome, too.
-    let after = rig.settled();
+    let after = cluster.settled();
     expected.get_mut(&G2).unwrap().ids = after[&G2].ids;
     assert!(after[&G2].ids <= before[&G2].ids + cases.len() as u64);
     assert_eq!(after, expected, "only the ids that now have an outcome differ");
-    rig.assert_unharmed();
+    cluster.assert_unharmed();
 }
 
 #[test]
 fn the_command_line_says_the_reason_and_ends_with_1() {
-    let mut rig = Rig::small("cli");
-    let before = rig.settled();
+    let mut cluster = Rig::small("cli");
+    let before = cluster.settled();
     let cases: [(&[&str], &str); 5] = [
         (&["1", "2", "0"], "zero_amount"),
         (&["1", "1", "5"], "same_account"),
@@ -104,26 +104,26 @@ fn the_command_line_says_the_reason_and_ends_with_1() {
         (&["5000", "1", "1"], "no_such_account"),
     ];
     for (arguments, reason) in cases {
-        let output = rig.cli(&[&["transfer", "--output", "json"], arguments].concat());
+        let output = cluster.cli(&[&["transfer", "--output", "json"], arguments].concat());
         assert_eq!(output.status.code(), Some(1), "{arguments:?}: {output:?}");
         let row: serde_json::Value = serde_json::from_slice(&output.stdout).expect("one object");
         assert_eq!((&row["outcome"], &row["code"]), (&"rejected".into(), &reason.into()), "{row}");
     }
     for bad in [&["1", "2", "-1"][..], &["1", "2", "340282366920938463463374607431768211456"], &["x", "2", "1"]] {
-        let output = rig.cli(&[&["transfer"], bad].concat());
+        let output = cluster.cli(&[&["transfer"], bad].concat());
         assert_eq!(output.status.code(), Some(2), "{bad:?}: {output:?}");
     }
     let mut expected = before;
     expected.get_mut(&G1).unwrap().ids += 4;
     expected.get_mut(&G2).unwrap().ids += 1; // It had voted yes on the transfer across groups.
-    assert_eq!(rig.settled(), expected);
-    rig.assert_unharmed();
+    assert_eq!(cluster.settled(), expected);
+    cluster.assert_unharmed();
 }
 
 #[test]
 fn an_id_with_other_content_is_refused_and_the_first_content_still_answers() {
-    let mut rig = Rig::small("conflict");
-    let moved = |transfer| rig.block_on(rig.client.transfer(transfer, Some(PATIENCE)));
+    let mut cluster = Rig::small("conflict");
+    let moved = |transfer| cluster.block_on(cluster.client.transfer(transfer, Some(PATIENCE)));
     for first in [transfer(1, 1, 2, 3), transfer(2, 1, 1001, 3)] {
         assert_eq!(moved(first).status, Status::Committed);
         let others = [
@@ -137,43 +137,47 @@ fn an_id_with_other_content_is_refused_and_the_first_content_still_answers() {
             Transfer { user_data_64: 1, ..first },
             Transfer { user_data_32: 1, ..first },
         ];
-        let before = rig.settled();
+        let before = cluster.settled();
         for other in others {
             assert_eq!(moved(other).status, Status::IdConflict(Some(Outcome::Committed)), "{other:?}");
-            assert_eq!(rig.outcome(first.id.0, 1), Some(Outcome::Committed));
+            assert_eq!(cluster.outcome(first.id.0, 1), Some(Outcome::Committed));
         }
         let again = moved(first);
         assert_eq!((again.status, again.replayed), (Status::Committed, true));
-        assert_eq!(rig.settled(), before, "a conflict is not recorded");
+        assert_eq!(cluster.settled(), before, "a conflict is not recorded");
         // The same id under a different debit account is a different id.
         assert_eq!(moved(Transfer { debit: AccountId(4), ..first }).status, Status::Committed);
     }
     // Within one batch: one of the two takes effect, the other conflicts.
-    let answers = rig.block_on(rig.client.transfers(&[transfer(9, 5, 6, 1), transfer(9, 5, 6, 2)], Some(PATIENCE)));
+    let answers =
+        cluster.block_on(cluster.client.transfers(&[transfer(9, 5, 6, 1), transfer(9, 5, 6, 2)], Some(PATIENCE)));
     let mut statuses: Vec<Status> = answers.iter().map(|answer| answer.status).collect();
     statuses.sort_by_key(|status| *status != Status::Committed);
     assert_eq!(statuses, [Status::Committed, Status::IdConflict(Some(Outcome::Committed))]);
-    let conflict = rig.cli(&["transfer", "1", "2", "4", "--id", "1", "--output", "json"]);
+    let conflict = cluster.cli(&["transfer", "1", "2", "4", "--id", "1", "--output", "json"]);
     assert_eq!(conflict.status.code(), Some(6));
-    let said = String::from_utf8_lossy(&conflict.stdout);
-    assert!(said.contains(r#""outcome":"id_conflict""#) && said.contains(r#""other_outcome":"committed""#), "{said}");
-    rig.assert_unharmed();
+    let output = String::from_utf8_lossy(&conflict.stdout);
+    assert!(
+        output.contains(r#""outcome":"id_conflict""#) && output.contains(r#""other_outcome":"committed""#),
+        "{output}"
+    );
+    cluster.assert_unharmed();
 }
 
 #[test]
 fn amounts_that_overflow_are_rejected_and_the_largest_fits() {
     const ALL: u128 = u128::MAX;
-    let mut rig = Rig::small("overflow");
+    let mut cluster = Rig::small("overflow");
     let a = 100_011;
     let b = 100_012;
     let x = 200_011;
     let y = 200_012;
-    rig.create(&[a, b, x, y].map(|id| new_account(id, 3, Flags::NONE)));
+    cluster.create(&[a, b, x, y].map(|id| new_account(id, 3, Flags::NONE)));
     let three = |id, debit, credit, amount| Transfer { ledger: 3, ..transfer(id, debit, credit, amount) };
-    let moved = |transfer| rig.block_on(rig.client.transfer(transfer, Some(PATIENCE))).status;
+    let moved = |transfer| cluster.block_on(cluster.client.transfer(transfer, Some(PATIENCE))).status;
     assert_eq!(moved(three(1, a, b, ALL - 5)), Status::Committed);
     assert_eq!(moved(three(2, x, y, ALL)), Status::Committed);
-    let before = rig.settled();
+    let before = cluster.settled();
     for (n, (debit, credit, amount)) in [
         (a, b, ALL),
         (a, b, 6),
@@ -186,38 +190,38 @@ fn amounts_that_overflow_are_rejected_and_the_largest_fits() {
     .into_iter()
     .enumerate()
     {
-        rig.assert_rejected(three(10 + n as u128, debit, credit, amount), Reason::Overflow);
+        cluster.assert_rejected(three(10 + n as u128, debit, credit, amount), Reason::Overflow);
     }
-    let after = rig.settled();
+    let after = cluster.settled();
     for (group, state) in &after {
         assert_eq!((&state.changed, state.posted), (&before[group].changed, before[group].posted), "{group}");
         assert_eq!(state.ledgers, before[group].ledgers, "{group}");
     }
     assert_eq!(moved(three(3, a, b, 5)), Status::Committed, "exactly full");
     assert_eq!(moved(three(4, b, a, ALL)), Status::Committed, "and back");
-    rig.assert_unharmed();
+    cluster.assert_unharmed();
 }
 
 #[test]
 fn a_payment_with_the_id_0_is_refused_by_clients_and_nodes() {
-    let mut rig = Rig::small("zero");
-    let before = rig.settled();
+    let mut cluster = Rig::small("zero");
+    let before = cluster.settled();
     let refused = TransferResult::Done(Outcome::Rejected(Reason::ZeroId));
-    let leader = rig.leader(1);
-    let mut line = rig.caller(leader);
+    let leader = cluster.leader(1);
+    let mut line = cluster.caller(leader);
     // Within g1, and from g1 to g2.
     for (kind, credit) in [(CommandKind::Transfers, 2), (CommandKind::TransfersAcross, 1001)] {
         let payment = transfer(0, 1, credit, 1);
-        let answer = rig.block_on(rig.client.transfer(payment, Some(PATIENCE)));
+        let answer = cluster.block_on(cluster.client.transfer(payment, Some(PATIENCE)));
         assert_eq!((answer.status, answer.attempts), (Status::Rejected(Reason::ZeroId), 0));
-        let session = rig.client.session();
-        let answer = rig.block_on(session.transfer(payment, Level::Session, Some(PATIENCE))).unwrap().answer;
+        let session = cluster.client.session();
+        let answer = cluster.block_on(session.transfer(payment, Level::Session, Some(PATIENCE))).unwrap().answer;
         assert_eq!((answer.status, answer.attempts), (Status::Rejected(Reason::ZeroId), 0));
         let Response::Transfers(done) = line.answer(1, batch(kind, &[payment, payment])) else { panic!("a batch") };
         assert_eq!(done.items.iter().map(|item| item.result).collect::<Vec<_>>(), [refused; 2], "{kind:?}");
     }
-    assert_eq!(rig.settled(), before);
-    rig.assert_unharmed();
+    assert_eq!(cluster.settled(), before);
+    cluster.assert_unharmed();
 }
 
 fn register(line: &mut Line, group: u16) -> Session {
@@ -230,9 +234,9 @@ fn register(line: &mut Line, group: u16) -> Session {
 #[test]
 fn a_batch_at_the_limit_is_answered_and_one_past_it_is_refused() {
     assert_eq!(BATCH_LIMIT, 8190);
-    let mut rig = Rig::small("batch");
-    let leader = rig.leader(1);
-    let mut line = rig.caller(leader);
+    let mut cluster = Rig::small("batch");
+    let leader = cluster.leader(1);
+    let mut line = cluster.caller(leader);
     // The largest transfers possible.
     let large = |n: u128, debit, credit| Transfer {
         id: TransferId(u128::MAX - n),
@@ -248,9 +252,9 @@ fn a_batch_at_the_limit_is_answered_and_one_past_it_is_refused() {
     };
     for (kind, credit, start) in [(CommandKind::Transfers, 2, 0), (CommandKind::TransfersAcross, 1002, 10_000)] {
         let transfers: Vec<Transfer> = (0..=BATCH_LIMIT as u128).map(|n| large(start + n, 1, credit)).collect();
-        let before = rig.settled();
+        let before = cluster.settled();
         assert_eq!(line.refused(1, batch(kind, &transfers)), Why::Malformed, "{kind:?}");
-        assert_eq!(rig.settled(), before, "{kind:?}");
+        assert_eq!(cluster.settled(), before, "{kind:?}");
         let Response::Transfers(done) = line.answer(1, batch(kind, &transfers[..BATCH_LIMIT])) else {
             panic!("a batch at the limit is answered");
         };
@@ -281,15 +285,15 @@ fn a_batch_at_the_limit_is_answered_and_one_past_it_is_refused() {
         panic!("outcomes");
     };
     assert_eq!(page.outcomes.len(), BATCH_LIMIT);
-    rig.assert_unharmed();
+    cluster.assert_unharmed();
 }
 
 #[test]
 fn sessions_that_are_unknown_or_overtaxed_are_refused() {
-    let mut rig = Rig::small("sessions");
-    let before = rig.settled();
-    let leader = rig.leader(1);
-    let mut line = rig.caller(leader);
+    let mut cluster = Rig::small("sessions");
+    let before = cluster.settled();
+    let leader = cluster.leader(1);
+    let mut line = cluster.caller(leader);
     let session = register(&mut line, 1);
     let create = |session, sequence| {
         let command = raw_command(CommandKind::CreateAccounts, 1, to_vec(&vec![new_account(1, 1, Flags::NONE)]));
@@ -304,7 +308,7 @@ fn sessions_that_are_unknown_or_overtaxed_are_refused() {
     assert!(matches!(line.answer(1, create(Some(session), 5_000)), Response::Created(_)));
     assert_eq!(line.refused(1, create(Some(session), 5_000 - 1024)), Why::SessionWindow);
     assert!(matches!(line.answer(1, create(Some(session), 5_000 - 1023)), Response::Created(_)));
-    assert_eq!(rig.settled()[&G2], before[&G2]);
+    assert_eq!(cluster.settled()[&G2], before[&G2]);
     let moved = Epoch(u64::MAX);
     let read = |account| {
         Call::Read(drachma_protocol::message::client::ReadCall {
@@ -314,5 +318,5 @@ fn sessions_that_are_unknown_or_overtaxed_are_refused() {
         })
     };
     assert_eq!(line.refused(1, read(1001)), Why::Moved, "an account of g2");
-    rig.assert_unharmed();
+    cluster.assert_unharmed();
 }

@@ -20,41 +20,44 @@ impl Trial<'_> {
         };
         for node in nodes {
             // A node that repairs in between would make the script fail.
-            let script = format!("kill -STOP {0}; trap 'kill -CONT {0}' EXIT; {script}", self.rig.pid(*node));
+            let script = format!("kill -STOP {0}; trap 'kill -CONT {0}' EXIT; {script}", self.cluster.pid(*node));
             let older = self.base.scratch.0.join(format!("data/{node}"));
-            let paths = [("node", directory(&self.rig, *node)), ("older", older)];
+            let paths = [("node", directory(&self.cluster, *node)), ("older", older)];
             run(Command::new("bash").args(["-c", &script]).envs(paths));
         }
-        self.eventually(|trial| match nodes.iter().find(|node| !trial.rig.log(**node).contains("another program")) {
-            Some(node) => Err((End::Unnoticed, format!("{node} says nothing"))),
-            None => Ok(()),
+        self.eventually(|trial| {
+            match nodes.iter().find(|node| !trial.cluster.log(**node).contains("another program")) {
+                Some(node) => Err((End::Unnoticed, format!("{node} says nothing"))),
+                None => Ok(()),
+            }
         })
     }
 
     fn fill_disks(&mut self, nodes: &[NodeId]) -> Checked {
-        self.rig.cluster.stop(&NODES).unwrap();
-        self.mounted.extend(nodes.iter().map(|node| move_to_small_disk(&self.rig, *node, 96).unwrap()));
+        self.cluster.cluster.stop(&NODES).unwrap();
+        self.mounted.extend(nodes.iter().map(|node| move_to_small_disk(&self.cluster, *node, 96).unwrap()));
         self.start(&NODES)?;
-        self.eventually(|trial| trial.command("leader move g1 n1").map_err(|said| (End::NeedsOperator, said)))?;
+        self.eventually(|trial| trial.command("leader move g1 n1").map_err(|output| (End::NeedsOperator, output)))?;
         for has_restarted in [false, true] {
             for node in nodes {
-                fill(&directory(&self.rig, *node), 0);
+                fill(&directory(&self.cluster, *node), 0);
             }
-            self.rig.await_output("cluster health", |said| said.matches("may refuse writes").count() >= nodes.len());
+            self.cluster
+                .await_output("cluster health", |output| output.matches("may refuse writes").count() >= nodes.len());
             if nodes.len() == 1 {
                 self.books.pay(100)?;
             } else {
                 self.books.check_refusal()?;
             }
-            self.command(&format!("backup full-{has_restarted}")).map_err(|said| (End::GroupDown, said))?;
+            self.command(&format!("backup full-{has_restarted}")).map_err(|output| (End::GroupDown, output))?;
             self.check_processes()?;
             if !has_restarted {
-                self.rig.cluster.kill_all(nodes).unwrap();
+                self.cluster.cluster.kill_all(nodes).unwrap();
                 self.start(nodes)?;
             }
         }
         for node in nodes {
-            std::fs::remove_file(directory(&self.rig, *node).join("filler")).unwrap();
+            std::fs::remove_file(directory(&self.cluster, *node).join("filler")).unwrap();
         }
         Ok(())
     }

@@ -40,19 +40,19 @@ fn body(reply: Reply) -> Checked<Value> {
 
 pub(super) struct Books {
     api: Api,
-    /// Those of the acknowledged payments. A payment that was lost and is made again gets another.
+    /// The dates of the acknowledged payments. A payment that was lost and made again would get a new date.
     pub(super) dates: Vec<String>,
     pads: usize,
 }
 
 impl Books {
-    pub(super) fn of(rig: &Rig, dates: Vec<String>) -> Books {
-        Books { api: Api::new(rig), pads: dates.len() * 1000, dates }
+    pub(super) fn of(cluster: &Rig, dates: Vec<String>) -> Books {
+        Books { api: Api::new(cluster), pads: dates.len() * 1000, dates }
     }
 
     /// Creates the ledger and its accounts.
-    pub(super) fn open(rig: &Rig) -> Books {
-        let books = Books::of(rig, Vec::new());
+    pub(super) fn open(cluster: &Rig) -> Books {
+        let books = Books::of(cluster, Vec::new());
         books.api.put("/v1/ledgers/PTS", json!({"number": 7, "scale": 0})).is(201);
         for account in 0..ACCOUNTS {
             books.api.put(&format!("/v1/ledgers/PTS/accounts/a{account}"), json!({"rule": "none"})).is(201);
@@ -103,7 +103,7 @@ impl Books {
         (1..=self.dates.len()).sum()
     }
 
-    /// The changes of an account's balance, by their sizes.
+    /// The changes of an account's balance, smallest first.
     fn entries(&self, account: usize) -> impl Iterator<Item = i64> {
         let side = move |number| parties(number).iter().position(|party| *party == account);
         (0..self.dates.len()).filter_map(move |number| Some([-1, 1][side(number)?] * (number as i64 + 1)))
@@ -119,8 +119,8 @@ impl Books {
         for account in 0..ACCOUNTS {
             let mut listed = Vec::new();
             let mut query = Some("limit=1000".to_owned());
-            while let Some(asked) = query {
-                let page = body(self.api.get(&format!("/v1/ledgers/PTS/accounts/a{account}/entries?{asked}")))?;
+            while let Some(parameters) = query {
+                let page = body(self.api.get(&format!("/v1/ledgers/PTS/accounts/a{account}/entries?{parameters}")))?;
                 let amount = |entry: &Value| entry["amount"].as_str().unwrap().parse::<i64>().unwrap();
                 listed.extend(page["data"].as_array().unwrap().iter().map(amount));
                 query = page["next"].as_str().map(|next| format!("cursor={next}"));

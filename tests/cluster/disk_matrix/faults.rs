@@ -98,7 +98,7 @@ const ACCIDENTS: [(Accident, usize); 14] = [
 
 /// A row of the matrix.
 pub(super) struct Fault {
-    /// Those of n1, n2 and n3, as far as they have any.
+    /// The damage to n1, n2 and n3, in this order. Later nodes may have none.
     pub(super) harms: Vec<Harm>,
     pub(super) state: State,
     /// An accident instead, with its number of nodes.
@@ -120,7 +120,7 @@ impl fmt::Display for Fault {
         }
         let place = |harm: &Harm| if self.is_random { format!("@{}", harm.place) } else { String::new() };
         let mut harms: Vec<_> =
-            self.harms.iter().map(|it| format!("{:?} {:?}{}", it.kind, it.file, place(it))).collect();
+            self.harms.iter().map(|harm| format!("{:?} {:?}{}", harm.kind, harm.file, place(harm))).collect();
         harms.dedup();
         let title = match self.harms.len() {
             0 => "none".to_owned(),

@@ -1,7 +1,9 @@
-//! The matrix of disk faults: each trial damages files of three nodes, of which every unit keeps a good copy, and no operator helps.
+//! The matrix of disk faults. Each trial damages files on up to three nodes, always leaving one good copy of the data,
+//! and checks that the cluster repairs itself without an operator.
 //!
-//! All trials start from a copy of one cluster with history files, snapshots and several log segments. `./check.sh disks` runs them.
-//! `DRACHMA_FAULTS` selects some by comma-separated parts of their names, and `DRACHMA_RANDOM_FAULTS` is the number of random ones.
+//! All trials start from a copy of one cluster with history files, snapshots and several log segments.
+//! `./check.sh disks` runs them. `DRACHMA_FAULTS` selects some by comma-separated parts of their names, and
+//! `DRACHMA_RANDOM_FAULTS` is the number of random ones.
 
 mod accidents;
 mod books;
@@ -98,8 +100,8 @@ fn copy_of(data: &Path, disk: Option<&Disk>, scrub_every: &str) -> Rig {
     Rig::resume("disks", scratch)
 }
 
-fn directory(rig: &Rig, node: NodeId) -> PathBuf {
-    data::directory(rig.cluster.data(), node)
+fn directory(cluster: &Rig, node: NodeId) -> PathBuf {
+    data::directory(cluster.cluster.data(), node)
 }
 
 impl Base {
@@ -126,17 +128,17 @@ impl Base {
         }
         first.cluster.stop_all().unwrap();
 
-        let mut rig = copy_of(first.cluster.data(), None, "6s");
-        let mut books = Books::of(&rig, books.dates);
-        let segments = |node: NodeId| wounds::segments(&directory(&rig, node)).len();
+        let mut cluster = copy_of(first.cluster.data(), None, "6s");
+        let mut books = Books::of(&cluster, books.dates);
+        let segments = |node: NodeId| wounds::segments(&directory(&cluster, node)).len();
         // At least one full segment after every snapshot.
         let wanted = NODES.map(|node| (node, segments(node) + 2));
         while wanted.iter().any(|(node, count)| segments(*node) < *count) {
             books.pay(2)?;
             books.pad();
         }
-        rig.cluster.stop_all().unwrap();
-        Ok(Base { scratch: rig.scratch, dates: books.dates, snapshots })
+        cluster.cluster.stop_all().unwrap();
+        Ok(Base { scratch: cluster.scratch, dates: books.dates, snapshots })
     }
 }
 
@@ -146,7 +148,7 @@ struct Trial<'a> {
     fault: &'a Fault,
     disk: Option<&'a Disk>,
     mounted: Vec<Mounted>,
-    rig: Rig,
+    cluster: Rig,
     books: Books,
 }
 
@@ -158,22 +160,23 @@ impl Trial<'_> {
         match state {
             State::Stopped | State::Late => {
                 // Nodes that stop together hand over, and the third might miss entries that the other two then lose.
-                self.rig.cluster.stop(&NODES[..1]).unwrap();
-                self.rig.cluster.stop(&NODES[1..]).unwrap();
+                self.cluster.cluster.stop(&NODES[..1]).unwrap();
+                self.cluster.cluster.stop(&NODES[1..]).unwrap();
             }
             State::Crashed => {
                 self.await_summaries()?;
-                self.rig.cluster.kill_all(&NODES).unwrap();
+                self.cluster.cluster.kill_all(&NODES).unwrap();
             }
             State::Running | State::Cold => {}
         }
+
         if let Some((accident, count)) = self.fault.accident {
             self.suffer(accident, &NODES[..count])?;
         }
-        let strike = |(node, harm): (NodeId, _)| {
-            wounds::inflict(self.base, (node, &directory(&self.rig, node)), harm, self.disk)
+        let inject_on = |(node, harm): (NodeId, _)| {
+            wounds::inflict(self.base, (node, &directory(&self.cluster, node)), harm, self.disk)
         };
-        let wounds: Vec<Wound> = NODES.into_iter().zip(&self.fault.harms).map(strike).collect();
+        let injected: Vec<Wound> = NODES.into_iter().zip(&self.fault.harms).map(inject_on).collect();
         if state == State::Late {
             self.start(&NODES[..2])?;
             self.books.check_balances_if_served()?;
@@ -182,26 +185,28 @@ impl Trial<'_> {
         if state != State::Cold {
             self.read_everything()?;
         }
-        self.await_healing(&wounds)?;
+        self.await_healing(&injected)?;
 
         // The repairs must be durable, and complete.
         self.check_processes()?;
-        self.rig.cluster.stop(&NODES).unwrap();
+        self.cluster.cluster.stop(&NODES).unwrap();
         for node in NODES {
-            let directory = directory(&self.rig, node).display().to_string();
-            self.command(&format!("node disk check {directory}")).map_err(|said| (End::Unnoticed, said))?;
+            let directory = directory(&self.cluster, node).display().to_string();
+            self.command(&format!("node disk check {directory}")).map_err(|output| (End::Unnoticed, output))?;
         }
         self.start(&NODES)?;
         self.books.check()?;
-        self.command("cluster audit").map_err(|said| (End::WrongAnswer, said))?;
+        self.command("cluster audit").map_err(|output| (End::WrongAnswer, output))?;
         self.check_processes()
     }
 
     /// A majority that loses entries after its last summaries must wait, so these have to cover the payments so far.
     fn await_summaries(&mut self) -> Checked {
         let paid = SystemTime::now() + Duration::from_millis(100);
-        self.eventually(|it| {
-            let written = |node| directory(&it.rig, node).join("summary").metadata().and_then(|it| it.modified());
+        self.eventually(|trial| {
+            let written = |node| {
+                directory(&trial.cluster, node).join("summary").metadata().and_then(|metadata| metadata.modified())
+            };
             let are_new = NODES.into_iter().all(|node| written(node).is_ok_and(|at| at > paid));
             if are_new { Ok(()) } else { Err((End::NotTried, "a node writes no summary".to_owned())) }
         })
@@ -209,23 +214,23 @@ impl Trial<'_> {
 
     fn start(&mut self, nodes: &[NodeId]) -> Checked {
         for node in nodes.iter() {
-            self.rig.cluster.start(*node).unwrap();
+            self.cluster.cluster.start(*node).unwrap();
         }
-        let Rig { cluster, runtime, .. } = &mut self.rig;
+        let Rig { cluster, runtime, .. } = &mut self.cluster;
         let ready = nodes.iter().try_for_each(|node| runtime.block_on(cluster.wait_ready(*node, PATIENCE)));
         ready.map_err(|error| (End::NodeDown, error.to_string()))
     }
 
     fn check_processes(&mut self) -> Checked {
-        let ended = NODES.into_iter().find(|node| self.rig.cluster.exit_status(*node).is_some());
-        ended.map_or(Ok(()), |node| Err((End::NodeDown, self.rig.cluster.last_words(node))))
+        let ended = NODES.into_iter().find(|node| self.cluster.cluster.exit_status(*node).is_some());
+        ended.map_or(Ok(()), |node| Err((End::NodeDown, self.cluster.cluster.last_words(node))))
     }
 
     /// Returns what a command has printed, as an error unless its exit status is 0.
     fn command(&self, line: &str) -> Result<String, String> {
-        let output = self.rig.cli(&line.split(' ').chain(["--timeout", "20s"]).collect::<Vec<_>>());
-        let said = text(&output.stdout) + &text(&output.stderr);
-        if output.status.success() { Ok(said) } else { Err(format!("`{line}`: {said}")) }
+        let output = self.cluster.cli(&line.split(' ').chain(["--timeout", "20s"]).collect::<Vec<_>>());
+        let printed = text(&output.stdout) + &text(&output.stderr);
+        if output.status.success() { Ok(printed) } else { Err(format!("`{line}`: {printed}")) }
     }
 
     /// Keeps paying until `attempt` succeeds. That reads nothing old.
@@ -244,34 +249,34 @@ impl Trial<'_> {
     /// Compares the books with each damaged replica as the leader, and then with a backup.
     fn read_everything(&mut self) -> Checked {
         for node in &NODES[..self.fault.harms.len().max(1)] {
-            self.eventually(|it| {
-                it.command(&format!("leader move g1 {node}")).map_err(|said| (End::NeedsOperator, said))
+            self.eventually(|trial| {
+                trial.command(&format!("leader move g1 {node}")).map_err(|output| (End::NeedsOperator, output))
             })?;
             self.books.check()?;
         }
-        self.command("backup saved").map_err(|said| (End::GroupDown, said))?;
-        self.command("backup verify saved").map_err(|said| (End::WrongAnswer, said))?;
+        self.command("backup saved").map_err(|output| (End::GroupDown, output))?;
+        self.command("backup verify saved").map_err(|output| (End::WrongAnswer, output))?;
         let sums = self.command("ledger trial-balance --ledger PTS --backup saved --output json");
-        match sums.map_err(|said| (End::WrongAnswer, said))? {
+        match sums.map_err(|output| (End::WrongAnswer, output))? {
             sums if sums.contains(&format!(r#""debits":"{}""#, self.books.turnover())) => Ok(()),
             sums => Err((End::WrongAnswer, format!("the backup has {sums}"))),
         }
     }
 
-    fn await_healing(&mut self, wounds: &[Wound]) -> Checked {
+    fn await_healing(&mut self, injected: &[Wound]) -> Checked {
         // A node that has lost many files at once suspects its disk.
         let loses_all = matches!(self.fault.accident, Some((Accident::Delete("" | "*") | Accident::Replace(""), _)));
         let line = format!("cluster health --ignore disk_low{}", if loses_all { ",disk_failing" } else { "" });
-        let health = |trial: &Self| trial.command(&line).map_err(|said| (End::NeedsOperator, said));
+        let health = |trial: &Self| trial.command(&line).map_err(|output| (End::NeedsOperator, output));
         // The disks come first: on a busy machine, commands take the time of the repairs, which have a low priority.
-        let closed = self.eventually(|_| match wounds.iter().find(|wound| wound.is_open()) {
-            Some(wound) => Err((End::Unnoticed, format!("{wound} is still damaged"))),
+        let repaired = self.eventually(|_| match injected.iter().find(|damage| damage.is_open()) {
+            Some(damage) => Err((End::Unnoticed, format!("{damage} is still damaged"))),
             None => Ok(()),
         });
-        if !matches!(closed, Ok(()) | Err((End::Unnoticed, _))) {
-            return closed;
+        if !matches!(repaired, Ok(()) | Err((End::Unnoticed, _))) {
+            return repaired;
         }
-        self.eventually(health).and(closed)
+        self.eventually(health).and(repaired)
     }
 }
 
@@ -285,16 +290,16 @@ fn try_fault(base: &Base, fault: &Fault) -> Checked {
     let not_tried = |_| (End::NotTried, "see the panic above".to_owned());
     let disk = fault.has(Kind::Unreadable).then(|| catch_unwind(Disk::mount).map_err(not_tried)).transpose()?;
     let scrub_every = if fault.accident.is_some() { "7d" } else { "6s" };
-    let rig = catch_unwind(AssertUnwindSafe(|| copy_of(&base.scratch.0.join("data"), disk.as_ref(), scrub_every)))
+    let cluster = catch_unwind(AssertUnwindSafe(|| copy_of(&base.scratch.0.join("data"), disk.as_ref(), scrub_every)))
         .map_err(not_tried)?;
-    let books = Books::of(&rig, base.dates.clone());
-    let mut trial = Trial { base, fault, disk: disk.as_ref(), mounted: Vec::new(), rig, books };
+    let books = Books::of(&cluster, base.dates.clone());
+    let mut trial = Trial { base, fault, disk: disk.as_ref(), mounted: Vec::new(), cluster, books };
     let result = catch_unwind(AssertUnwindSafe(|| trial.run())).unwrap_or_else(|panic| Err(not_tried(panic)));
     // An exit explains every other failure.
     let result = result.or_else(|failure| trial.check_processes().and(Err(failure)));
     if result.is_err() && std::env::var_os("DRACHMA_KEEP").is_some() {
         let kept = std::env::temp_dir().join(format!("drachma-{}", fault.to_string().replace([' ', '/'], "_")));
-        drop(Command::new("cp").arg("-aT").arg(trial.rig.cluster.data().join(".")).arg(&kept).output());
+        drop(Command::new("cp").arg("-aT").arg(trial.cluster.cluster.data().join(".")).arg(&kept).output());
         println!("kept: {}", kept.display());
     }
     result
@@ -319,6 +324,7 @@ fn every_fault_of_the_matrix_heals() {
         faults.retain(|fault| !matches!(fault.accident, Some((Accident::Fill, _))));
     }
     assert!(!faults.is_empty(), "no fault is selected");
+
     let base = Base::prepare().unwrap();
     let left = Mutex::new(faults.iter());
     let ends = Mutex::new(Vec::new());
@@ -339,8 +345,9 @@ fn every_fault_of_the_matrix_heals() {
             drop(scope.spawn(work));
         }
     });
+
     let ends = ends.into_inner().unwrap();
-    let counts = ENDS.map(|(end, name)| format!("{} {name}", ends.iter().filter(|it| **it == end).count()));
+    let counts = ENDS.map(|(end, name)| format!("{} {name}", ends.iter().filter(|other| **other == end).count()));
     println!("{} trials: {}", ends.len(), counts.join(", "));
     assert!(ends.iter().all(|end| *end == End::Healed), "not every fault has healed");
 }

@@ -1,5 +1,5 @@
-//! A disk with sectors that cannot be read. It is an image with btrfs, which answers `EIO` for a block whose checksum is wrong, until
-//! that block is written again.
+//! A disk with sectors that cannot be read. It is an image with btrfs, which answers `EIO` for a block whose checksum
+//! is wrong, until that block is written again.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -13,7 +13,7 @@ use crate::support::Scratch;
 
 /// It is sparse. Nodes leave a reserve of some hundred megabytes.
 const SIZE: u64 = 4 << 30;
-/// A mark begins at a multiple of its size, in its file and so in the image.
+/// A marker begins at a multiple of its size, in its file and so in the image.
 const MARK: usize = size_of::<u128>();
 
 /// A mounted image.
@@ -23,7 +23,7 @@ pub(super) struct Disk {
 }
 
 impl Disk {
-    /// What this machine lacks for one.
+    /// What this machine lacks to mount such a disk, if anything.
     pub(super) fn obstacle() -> Option<&'static str> {
         let has_kernel = std::fs::read_to_string("/proc/filesystems").is_ok_and(|all| all.contains("btrfs"));
         let is_possible =
@@ -47,15 +47,15 @@ impl Disk {
         self.scratch.0.join("mounted")
     }
 
-    /// Makes the block at an offset of a file unreadable. A random mark in that block shows where the image has it.
+    /// Makes the block at an offset of a file unreadable. A random marker in that block shows where the image has it.
     pub(super) fn spoil(&self, file: &File, offset: u64) {
-        let mark = drachma::id::random().unwrap().to_be_bytes();
+        let marker = drachma::id::random().unwrap().to_be_bytes();
         let start = offset.min(file.metadata().unwrap().len() - MARK as u64) / MARK as u64 * MARK as u64;
-        file.write_all_at(&mark, start).and_then(|()| file.sync_all()).unwrap();
+        file.write_all_at(&marker, start).and_then(|()| file.sync_all()).unwrap();
         let mut part = vec![0; 1 << 20];
         let found = (0..SIZE).step_by(part.len()).find_map(|begin| {
             self.image.read_exact_at(&mut part, begin).unwrap();
-            Some(begin + (part.as_chunks::<MARK>().0.iter().position(|it| *it == mark)? * MARK) as u64)
+            Some(begin + (part.as_chunks::<MARK>().0.iter().position(|chunk| *chunk == marker)? * MARK) as u64)
         });
         self.image.write_all_at(&[0; MARK], found.expect("the image has the mark")).unwrap();
         fadvise(file, 0, None, Advice::DontNeed).unwrap();

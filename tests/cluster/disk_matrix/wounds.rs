@@ -44,7 +44,7 @@ fn snapshot_slot(directory: &Path) -> Option<u64> {
 pub(super) fn writes_snapshot(directory: &Path) -> bool {
     let folders = ["snapshots", "twins"].map(|name| fs::read_dir(directory.join(name)));
     let mut entries = folders.into_iter().flatten().flatten().flatten();
-    entries.any(|entry| entry.path().extension().is_some_and(|it| it == "unfinished"))
+    entries.any(|entry| entry.path().extension().is_some_and(|extension| extension == "unfinished"))
 }
 
 fn snapshot_of(directory: &Path, folder: &str, slot: u64) -> PathBuf {
@@ -59,7 +59,8 @@ pub(super) fn snapshot_bytes(directory: &Path) -> Vec<u8> {
     fs::read(snapshot(directory, "snapshots")).unwrap()
 }
 
-/// What a history file has, and for rows the position of the first. Its pages may be compressed, so only its index tells.
+/// What a history file has, and for rows the position of the first. Its pages may be compressed, so only its index
+/// tells.
 fn classify(path: &Path) -> (File, u64) {
     let bytes = fs::read(path).unwrap();
     let index = u64::from_be_bytes(*bytes.last_chunk().unwrap()) as usize;
@@ -75,7 +76,8 @@ fn classify(path: &Path) -> (File, u64) {
     }
 }
 
-/// The history files of a kind that g1's snapshot links, by size. Of rows, only each log's batch with the node's number.
+/// The history files of a kind that g1's snapshot links, by size. Of rows, only each log's batch with the node's
+/// number.
 fn history(directory: &Path, file: File, node: NodeId) -> Vec<PathBuf> {
     let first = if file == File::Rows { 64 * u64::from(node.0 - 1) } else { 0 };
     let mut all = files(&snapshot(directory, "snapshots").with_extension("history"));
@@ -118,10 +120,11 @@ pub(super) struct Wound {
 
 /// How to recognise it.
 enum Sign {
-    /// The file is missing, and g1 has no snapshot after this slot, and no other of this slot. The snapshot stays open, so that
-    /// no other gets its inode.
+    /// The file is missing, and g1 has no snapshot after this slot, and no other of this slot. The snapshot stays open,
+    /// so that no other gets its inode.
     Missing(u64, fs::File),
-    /// The file has these bytes at this offset, or none can be read there. It stays open, so that no other gets its inode.
+    /// The file has these bytes at this offset, or none can be read there. It stays open, so that no other gets its
+    /// inode.
     Bytes(fs::File, u64, Option<Vec<u8>>),
 }
 
@@ -136,13 +139,13 @@ impl Wound {
         match &self.sign {
             Sign::Missing(slot, old) => {
                 let present = snapshot_of(&self.directory, "snapshots", *slot).metadata();
-                let is_replaced = present.is_ok_and(|it| it.ino() != old.metadata().unwrap().ino());
+                let is_replaced = present.is_ok_and(|metadata| metadata.ino() != old.metadata().unwrap().ino());
                 !self.path.exists() && snapshot_slot(&self.directory) <= Some(*slot) && !is_replaced
             }
             Sign::Bytes(file, offset, bytes) => {
                 let inode = file.metadata().unwrap().ino();
                 let is_live = |path: &PathBuf| !path.starts_with(self.directory.join("aside"));
-                let is_same = |path: PathBuf| path.metadata().is_ok_and(|it| it.ino() == inode);
+                let is_same = |path: PathBuf| path.metadata().is_ok_and(|metadata| metadata.ino() == inode);
                 files(&self.directory).into_iter().filter(is_live).any(is_same) && sample(file, *offset) == *bytes
             }
         }
@@ -161,6 +164,7 @@ pub(super) fn inflict(base: &Base, (node, directory): (NodeId, &Path), harm: &Ha
     let file = fs::File::options().read(true).write(true).open(&path).unwrap();
     let mut good = vec![0; file.metadata().unwrap().len() as usize];
     file.read_exact_at(&mut good, 0).unwrap();
+
     // In the tail only the trial's own small entries count. A large one could be hit on all replicas.
     let is_old = |at: usize| harm.file == File::Tail && older.get(at) == Some(&good[at]);
     let data: Vec<_> = (0..good.len()).filter(|at| good[*at] != 0 && !is_old(*at)).collect();
@@ -168,7 +172,8 @@ pub(super) fn inflict(base: &Base, (node, directory): (NodeId, &Path), harm: &Ha
     let length = data[data.len() - 1] + 1;
     let size = BLOCK.min(length / 4);
     let start = (at / size * size).min(length - size);
-    let wound = |sign| Wound { directory: directory.to_owned(), path: path.clone(), sign };
+    let injected = |signature| Wound { directory: directory.to_owned(), path: path.clone(), sign: signature };
+
     let mut bad = good.clone();
     match harm.kind {
         Kind::Flip => bad[at] ^= 1 << (harm.place % 8),
@@ -184,17 +189,20 @@ pub(super) fn inflict(base: &Base, (node, directory): (NodeId, &Path), harm: &Ha
             let inode = file.metadata().unwrap().ino();
             let slot = snapshot_slot(directory).unwrap();
             let snapshot = fs::File::open(snapshot_of(directory, "snapshots", slot)).unwrap();
-            let links = files(directory).into_iter().filter(|it| it.metadata().is_ok_and(|it| it.ino() == inode));
+            let links = files(directory)
+                .into_iter()
+                .filter(|path| path.metadata().is_ok_and(|metadata| metadata.ino() == inode));
             for link in links {
                 fs::remove_file(link).unwrap();
             }
-            return wound(Sign::Missing(slot, snapshot));
+            return injected(Sign::Missing(slot, snapshot));
         }
         Kind::Unreadable => {
             disk.unwrap().spoil(&file, at as u64);
-            return wound(Sign::Bytes(file, at as u64, None));
+            return injected(Sign::Bytes(file, at as u64, None));
         }
     }
+
     let byte = |bytes: &[u8], at: usize| bytes.get(at).copied().unwrap_or(0);
     let changed: Vec<_> = (0..good.len().max(bad.len())).filter(|at| byte(&good, *at) != byte(&bad, *at)).collect();
     assert!(!changed.is_empty(), "the damage changes nothing in {}", path.display());
@@ -210,5 +218,5 @@ pub(super) fn inflict(base: &Base, (node, directory): (NodeId, &Path), harm: &Ha
     // With the checksum before it: a flipped bit in a promise's counter may equal the next write.
     let from = first.saturating_sub(64) as u64;
     let bytes = sample(&file, from);
-    wound(Sign::Bytes(file, from, bytes))
+    injected(Sign::Bytes(file, from, bytes))
 }

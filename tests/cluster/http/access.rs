@@ -11,29 +11,30 @@ use crate::support::Rig;
 
 #[test]
 fn a_token_has_only_its_users_rights() {
-    let (rig, api) = start("http-access", &[1]);
+    let (cluster, api) = start("http-access", &[1]);
     api.open(&[("alice", "100.00")]);
     run(
-        &rig,
+        &cluster,
         &api,
         checks![
-            h13_the_rights_are_those_of_the_token,
-            h14_a_page_in_a_browser_cannot_pay,
-            h15_stored_markup_stays_data,
-            h16_the_first_contact_is_plain_http,
-            h19_another_tenant_can_neither_use_up_a_name_nor_see_it,
-            h20_another_ledgers_manager_cannot_take_an_accounts_number,
-            h21_a_ledgers_scale_needs_no_keys_and_never_changes,
-            h27_a_retry_cannot_pay_in_another_cluster,
-            h29_a_denial_says_that_the_account_may_be_missing,
+            the_rights_are_those_of_the_token,
+            a_page_in_a_browser_cannot_pay,
+            stored_markup_stays_data,
+            the_first_contact_is_plain_http,
+            another_tenant_can_neither_use_up_a_name_nor_see_it,
+            another_ledgers_manager_cannot_take_an_accounts_number,
+            a_ledgers_scale_needs_no_keys_and_never_changes,
+            a_retry_cannot_pay_in_another_cluster,
+            a_denial_says_that_the_account_may_be_missing,
             a_name_of_another_ledger_looks_like_one_that_does_not_exist,
             only_an_unbounded_user_can_fill_up_an_account_and_the_sums_still_add_up,
         ],
     );
 }
 
-fn h13_the_rights_are_those_of_the_token(rig: &Rig, api: &Api) {
-    let [till, reports] = rig.tokens(["till --role poster", "reports --role reader"]).map(|it| (api.as_user(&it), it));
+fn the_rights_are_those_of_the_token(cluster: &Rig, api: &Api) {
+    let [till, reports] =
+        cluster.tokens(["till --role poster", "reports --role reader"]).map(|token| (api.as_user(&token), token));
     let body = one("alice", "bank", "1.00");
     reports.0.pay("h13", &body).fails(403, "denied");
     reports.0.cancel("h13").fails(403, "denied");
@@ -46,15 +47,16 @@ fn h13_the_rights_are_those_of_the_token(rig: &Rig, api: &Api) {
     api.transaction("h13").has(json!({"by": "till"}));
     reports.0.transaction("h13").is(200).has(json!({"by": null}));
 
-    rig.says(0, &format!("access token revoke {}", till.1));
+    cluster.says(0, &format!("access token revoke {}", till.1));
     let refused = till.0.pay("h13:revoked", &body).fails(401, "unauthenticated");
     assert_eq!(refused.header("www-authenticate"), "Bearer");
     api.transaction("h13:revoked").is(404);
 }
 
-fn only_an_unbounded_user_can_fill_up_an_account_and_the_sums_still_add_up(rig: &Rig, api: &Api) {
-    let [new, old] =
-        rig.tokens(["new --role poster", "old --role poster --max-amount unlimited"]).map(|it| api.as_user(&it));
+fn only_an_unbounded_user_can_fill_up_an_account_and_the_sums_still_add_up(cluster: &Rig, api: &Api) {
+    let [new, old] = cluster
+        .tokens(["new --role poster", "old --role poster --max-amount unlimited"])
+        .map(|token| api.as_user(&token));
     api.put("/v1/ledgers/HUGE", json!({"number": 128, "scale": 0})).is(201);
     api.put("/v1/ledgers/HUGE/accounts/b", json!({})).is(201);
     for name in ["a", "c", "d"] {
@@ -83,16 +85,16 @@ fn only_an_unbounded_user_can_fill_up_an_account_and_the_sums_still_add_up(rig: 
     old.pay("huge:4", &to_and_fro("c", "d", u128::MAX)).is(201);
     let sum = "680564733843114866966034595138435547134";
     api.get("/v1/ledgers/HUGE/trial-balance").is(200).has(json!({"debits": sum, "credits": sum, "balance": "0"}));
-    rig.says(0, "backup huge");
+    cluster.says(0, "backup huge");
     for source in ["", " --backup huge"] {
-        rig.expect(0, &format!("ledger trial-balance --ledger HUGE{source}"), sum);
+        cluster.expect(0, &format!("ledger trial-balance --ledger HUGE{source}"), sum);
     }
 }
 
-fn h14_a_page_in_a_browser_cannot_pay(rig: &Rig, api: &Api) {
+fn a_page_in_a_browser_cannot_pay(cluster: &Rig, api: &Api) {
     let body = one("alice", "bank", "1.00");
-    let cookie = format!("token={}", rig.owner_token());
-    let basic = format!("Basic {}", rig.owner_token());
+    let cookie = format!("token={}", cluster.owner_token());
+    let basic = format!("Basic {}", cluster.owner_token());
     api.without("Authorization").with("Cookie", &cookie).pay("h14", &body).fails(401, "unauthenticated");
     api.with("Authorization", &basic).pay("h14", &body).fails(401, "unauthenticated");
     for form in ["text/plain", "application/x-www-form-urlencoded", "multipart/form-data; application/json"] {
@@ -112,7 +114,7 @@ fn h14_a_page_in_a_browser_cannot_pay(rig: &Rig, api: &Api) {
     api.transaction("h14").is(404);
 }
 
-fn h15_stored_markup_stays_data(_: &Rig, api: &Api) {
+fn stored_markup_stays_data(_: &Rig, api: &Api) {
     api.open(&[("h15", "0.00")]);
     let metadata = json!({"<b>": "<img src=x onerror=alert(1)>\u{0}\r\n"});
     let key = "../../v1/h15?<script>";
@@ -130,27 +132,27 @@ fn h15_stored_markup_stays_data(_: &Rig, api: &Api) {
     }
 }
 
-fn h16_the_first_contact_is_plain_http(rig: &Rig, api: &Api) {
+fn the_first_contact_is_plain_http(cluster: &Rig, api: &Api) {
     // The cluster's own connections use TLS, with certificates that no browser accepts.
-    assert!(rig.client.identity().is_some() && rig.http(rig.nodes()[0]).starts_with("http://127.0.0.1:"));
+    assert!(cluster.client.identity().is_some() && cluster.http(cluster.nodes()[0]).starts_with("http://127.0.0.1:"));
     for path in ["/", "/v1/health", "/v1/openapi.json"] {
         assert_eq!(api.without("Authorization").get(path).is(200).header("strict-transport-security"), "");
     }
 }
 
-fn h19_another_tenant_can_neither_use_up_a_name_nor_see_it(rig: &Rig, api: &Api) {
+fn another_tenant_can_neither_use_up_a_name_nor_see_it(cluster: &Rig, api: &Api) {
     let users =
         ["shop --role poster --ledgers 978 --names shop", "rival --role poster --ledgers 392 --names rival --keys all"];
-    let [shop, rival] = rig.tokens(users).map(|token| api.as_user(&token));
-    rig.add_users(&["rival"]);
-    let native = rig.client_as("rival");
+    let [shop, rival] = cluster.tokens(users).map(|token| api.as_user(&token));
+    cluster.add_users(&["rival"]);
+    let native = cluster.client_as("rival");
     let name = "shop:1".parse::<TxnName>().unwrap();
     let map = native.map().map;
     let txn = name.txn(&map);
-    assert!(!rig.block_on(native.settle(txn, Some(std::time::Duration::from_secs(2)))).status.is_final());
+    assert!(!cluster.block_on(native.settle(txn, Some(std::time::Duration::from_secs(2)))).status.is_final());
     // This id is another one.
     let of_keys = TxnId { id: txn.id, first: ShardMap::reserved(map.shard_of(txn.first).unwrap()) };
-    assert!(matches!(rig.block_on(native.settle(of_keys, None)).status, Status::Rejected(_)));
+    assert!(matches!(cluster.block_on(native.settle(of_keys, None)).status, Status::Rejected(_)));
     rival.cancel("shop:1").fails(403, "denied");
 
     let body = one("alice", "bank", "1.00");
@@ -166,11 +168,11 @@ fn h19_another_tenant_can_neither_use_up_a_name_nor_see_it(rig: &Rig, api: &Api)
     rival.get("/v1/ledgers").is(200).has(json!({"data": [{"name": "JPY"}]}));
 }
 
-fn h20_another_ledgers_manager_cannot_take_an_accounts_number(rig: &Rig, api: &Api) {
-    rig.add_users(&["squatter --role manager --ledgers 392 --names all"]);
-    let [squatter] = rig.tokens(["squatter"]).map(|token| api.as_user(&token));
+fn another_ledgers_manager_cannot_take_an_accounts_number(cluster: &Rig, api: &Api) {
+    cluster.add_users(&["squatter --role manager --ledgers 392 --names all"]);
+    let [squatter] = cluster.tokens(["squatter"]).map(|token| api.as_user(&token));
     let id = "seller:bob".parse::<AccountName>().unwrap().account(978);
-    let created = rig.block_on(rig.client_as("squatter").create_accounts(&[NewAccount::new(id, 392)], None));
+    let created = cluster.block_on(cluster.client_as("squatter").create_accounts(&[NewAccount::new(id, 392)], None));
     assert_eq!(created, [Ok(CreateResult::Moved)]);
     squatter.put(&format!("/v1/ledgers/JPY/accounts/~{}", id.0), json!({})).is(400);
     squatter.pay("h20", &json!({"create": [{"ledger": "JPY", "name": format!("~{}", id.0)}]})).is(400);
@@ -178,9 +180,9 @@ fn h20_another_ledgers_manager_cannot_take_an_accounts_number(rig: &Rig, api: &A
     api.put("/v1/ledgers/EUR/accounts/seller:bob", json!({})).is(201).has(json!({"number": id.0.to_string()}));
 }
 
-fn h21_a_ledgers_scale_needs_no_keys_and_never_changes(rig: &Rig, api: &Api) {
+fn a_ledgers_scale_needs_no_keys_and_never_changes(cluster: &Rig, api: &Api) {
     let users = ["keyless --role poster --ledgers 978 --names all", "keyed --role poster --keys all"];
-    let [keyless, keyed] = rig.tokens(users).map(|token| api.as_user(&token));
+    let [keyless, keyed] = cluster.tokens(users).map(|token| api.as_user(&token));
     keyless.post("/v1/reads", json!({"keys": [{"key": "a"}]})).fails(403, "denied");
     keyless.pay("h21", &one("alice", "bank", "1.00")).is(201);
     keyed.put("/v1/ledgers/USD", json!({"number": 840, "scale": 2})).fails(403, "denied");
@@ -191,35 +193,36 @@ fn h21_a_ledgers_scale_needs_no_keys_and_never_changes(rig: &Rig, api: &Api) {
     keyless.get("/v1/ledgers/EUR").is(200).has(json!({"name": "EUR", "number": 978, "scale": 2}));
 }
 
-fn h27_a_retry_cannot_pay_in_another_cluster(rig: &Rig, api: &Api) {
+fn a_retry_cannot_pay_in_another_cluster(cluster: &Rig, api: &Api) {
     let (other, owner) = start("http-other", &[1]);
     owner.open(&[("alice", "100.00")]);
     let digest = |token: String| token.parse::<drachma_tls::Token>().unwrap().digest().to_string();
-    let shared = digest(rig.owner_token());
+    let shared = digest(cluster.owner_token());
     let own = digest(other.owner_token());
-    let there = owner.as_user(&rig.owner_token());
+    let there = owner.as_user(&cluster.owner_token());
     there.get("/v1/whoami").fails(401, "unauthenticated");
     other.edit_access(|text| text.replace(&own, &shared));
 
     let body = one("alice", "bank", "1.00");
     let first = api.pay("h27", &body).is(201);
-    let cluster = first.header("drachma-cluster");
-    let refused = there.with("Drachma-Cluster", cluster).pay("h27", &body).fails(421, "wrong_cluster");
-    assert_ne!(refused.header("drachma-cluster"), cluster);
+    let cluster_id = first.header("drachma-cluster");
+    let refused = there.with("Drachma-Cluster", cluster_id).pay("h27", &body).fails(421, "wrong_cluster");
+    assert_ne!(refused.header("drachma-cluster"), cluster_id);
     assert_eq!(there.balance("alice"), "100.00");
-    api.with("Drachma-Cluster", cluster).pay("h27", &body).replays(&first);
+    api.with("Drachma-Cluster", cluster_id).pay("h27", &body).replays(&first);
 }
 
-fn h29_a_denial_says_that_the_account_may_be_missing(rig: &Rig, api: &Api) {
-    let [bounded] = rig.tokens(["bounded --role poster --ledgers 978 --names all"]).map(|token| api.as_user(&token));
+fn a_denial_says_that_the_account_may_be_missing(cluster: &Rig, api: &Api) {
+    let [bounded] =
+        cluster.tokens(["bounded --role poster --ledgers 978 --names all"]).map(|token| api.as_user(&token));
     bounded.pay("h29", &one("alcie", "bank", "1.00")).fails(403, "denied").says("does not exist");
     bounded.pay("h29", &one("alice", "bank", "1.00")).is(201);
     let typo = api.pay("h29:owner", &one("alcie", "bank", "1.00"));
     typo.fails(402, "no_such_account").has(json!({"account": "alcie", "pointer": "#/transfers/0"}));
 }
 
-fn a_name_of_another_ledger_looks_like_one_that_does_not_exist(rig: &Rig, api: &Api) {
-    let [spy] = rig.tokens(["spy --role manager --ledgers 392 --names spy"]).map(|token| api.as_user(&token));
+fn a_name_of_another_ledger_looks_like_one_that_does_not_exist(cluster: &Rig, api: &Api) {
+    let [spy] = cluster.tokens(["spy --role manager --ledgers 392 --names spy"]).map(|token| api.as_user(&token));
     let probe = |ledger: &str, account: &str| {
         let number = format!("~{}", account.parse::<AccountName>().unwrap().account(978).0);
         let pay = |what: &str, body| spy.pay(&format!("spy:{account}:{what}"), &body);
@@ -239,12 +242,15 @@ fn a_name_of_another_ledger_looks_like_one_that_does_not_exist(rig: &Rig, api: &
             pay("from", json!({"transfers": [leg("JPY", &number, "bank")]})),
             pay("if", json!({"conditions": [{"ledger": "JPY", "account": number, "at_least": "0"}]})),
         ];
-        replies.extend(["", "/entries", "/holds"].map(|it| spy.get(&format!("/v1/ledgers/JPY/accounts/{number}{it}"))));
-        let said = replies.iter().map(|it| format!("{} {} {}", it.status, it.json["code"], it.json["detail"]));
+        replies.extend(
+            ["", "/entries", "/holds"].map(|suffix| spy.get(&format!("/v1/ledgers/JPY/accounts/{number}{suffix}"))),
+        );
+        let output =
+            replies.iter().map(|reply| format!("{} {} {}", reply.status, reply.json["code"], reply.json["detail"]));
         let general = |text: String| {
             text.replace(&number, "~").replace(account, "name").to_lowercase().replace(&ledger.to_lowercase(), "?")
         };
-        said.map(general).into_iter().collect::<Vec<_>>()
+        output.map(general).into_iter().collect::<Vec<_>>()
     };
     assert_eq!(probe("EUR", "alice"), probe("XYZ", "nobody"));
     spy.get("/v1/ledgers/jpy").fails(403, "denied").says("did you mean JPY?");

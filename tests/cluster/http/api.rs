@@ -32,8 +32,8 @@ pub(crate) fn one(from: &str, to: &str, amount: &str) -> Value {
 }
 
 impl Api {
-    pub(crate) fn new(rig: &Rig) -> Api {
-        let address = |node| rig.http(node).trim_start_matches("http://").to_owned();
+    pub(crate) fn new(cluster: &Rig) -> Api {
+        let address = |node| cluster.http(node).trim_start_matches("http://").to_owned();
         let usual = [
             ("Host", "localhost"),
             ("Content-Type", "application/json"),
@@ -41,8 +41,8 @@ impl Api {
             ("Connection", "close"),
         ];
         let headers = usual.into_iter().map(|(name, value)| (name, value.to_owned())).collect();
-        Api { addresses: rig.nodes().into_iter().map(address).collect(), headers, is_strict: false }
-            .as_user(&rig.owner_token())
+        Api { addresses: cluster.nodes().into_iter().map(address).collect(), headers, is_strict: false }
+            .as_user(&cluster.owner_token())
     }
 
     pub(crate) fn with(&self, name: &'static str, value: &str) -> Api {
@@ -80,7 +80,8 @@ impl Api {
 
     /// Repeats a request that gets 503 before its wait has ended, as every client must.
     pub(crate) fn ask(&self, method: &str, path: &str, body: impl AsRef<[u8]>) -> Reply {
-        let wait = self.headers.get("Prefer").map(|it| Duration::from_secs(it["wait=".len()..].parse().unwrap()));
+        let wait =
+            self.headers.get("Prefer").map(|header| Duration::from_secs(header["wait=".len()..].parse().unwrap()));
         let end = Instant::now() + wait.unwrap_or(PATIENCE);
         loop {
             let reply = Reply::read(self.send(method, path, &body));

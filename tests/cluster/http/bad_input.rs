@@ -14,11 +14,11 @@ const PAYMENTS: &str = "/v1/transactions";
 
 #[test]
 fn bad_requests_get_their_problems_and_move_nothing() {
-    let (mut rig, api) = start("http-bad-input", &[1, 2, 3]);
+    let (mut cluster, api) = start("http-bad-input", &[1, 2, 3]);
     api.open(&[("alice", "100.00")]);
     let before = [1, 2].map(|group| {
-        rig.leader(group);
-        ballot(&rig, group)
+        cluster.leader(group);
+        ballot(&cluster, group)
     });
     // All bad payments share one key, which must stay free.
     let api = api.with("Idempotency-Key", "free");
@@ -26,7 +26,7 @@ fn bad_requests_get_their_problems_and_move_nothing() {
     let mut slow = api.begin("POST", PAYMENTS, &format!("Content-Length: {}", body.len() + 1));
     slow.write_all(body.as_bytes()).unwrap();
     run(
-        &rig,
+        &cluster,
         &api,
         checks![
             malformed_bodies,
@@ -38,16 +38,16 @@ fn bad_requests_get_their_problems_and_move_nothing() {
         ],
     );
     Reply::read(slow).fails(408, "request_timeout");
-    assert_eq!([1, 2].map(|group| ballot(&rig, group)), before, "there was an election");
+    assert_eq!([1, 2].map(|group| ballot(&cluster, group)), before, "there was an election");
 
     assert_eq!(api.balance("alice"), "100.00");
     api.ask("POST", PAYMENTS, body).is(201);
-    rig.assert_unharmed();
+    cluster.assert_unharmed();
 }
 
 /// The highest ballot that a replica of the group has promised.
-fn ballot(rig: &Rig, group: u16) -> Option<Ballot> {
-    rig.nodes().into_iter().map(|node| rig.replica(node, group).promise).max()
+fn ballot(cluster: &Rig, group: u16) -> Option<Ballot> {
+    cluster.nodes().into_iter().map(|node| cluster.replica(node, group).promise).max()
 }
 
 fn malformed_bodies(_: &Rig, api: &Api) {
@@ -166,8 +166,8 @@ fn huge_bodies_to_one_node(api: &Api) -> Reply {
     api.ask("POST", PAYMENTS, format!("{{\"metadata\":{}", "[".repeat(500_000))).is(400)
 }
 
-fn one_token_takes_only_its_share(rig: &Rig, api: &Api) {
-    let [greedy] = rig.tokens(["greedy --role poster"]).map(|token| api.as_user(&token));
+fn one_token_takes_only_its_share(cluster: &Rig, api: &Api) {
+    let [greedy] = cluster.tokens(["greedy --role poster"]).map(|token| api.as_user(&token));
     let stall = || {
         let mut stream = greedy.begin("POST", "/v1/batch", &format!("Content-Length: {}", 4 << 20));
         let _ = stream.write_all(&vec![b' '; 3 << 20]);

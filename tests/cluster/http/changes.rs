@@ -1,4 +1,4 @@
-//! `GET /v1/changes`. The hazards are those of the change stream.
+//! The change stream over HTTP: `GET /v1/changes`.
 
 use std::io::{BufRead, BufReader};
 use std::net::TcpStream;
@@ -8,73 +8,74 @@ use drachma_client::{ChangeCursor, ClusterId, NodeId, Timestamp};
 use serde_json::{Value, json};
 
 use super::api::{Api, Reply, assert_has, leg, one};
-use super::events::{events_have_names_and_decimals, r29_events_keep_to_the_rights};
+use super::events::{events_have_names_and_decimals, events_keep_to_the_rights};
 use super::{checks, run, start_with};
 use crate::members::{copy_all, put_back};
 use crate::support::{Rig, configuration, text, until};
 
 #[test]
 fn the_change_stream_is_read_in_pages() {
-    let (mut rig, api) = start_with("http-changes", &[1], "[limits]\nkey_change_bytes = 65536\n");
+    let (mut cluster, api) = start_with("http-changes", &[1], "[limits]\nkey_change_bytes = 65536\n");
     api.open(&[("alice", "100.00")]);
     run(
-        &rig,
+        &cluster,
         &api,
         checks![
             every_change_has_its_type,
-            b8_a_long_poll_ends_with_a_change_and_advances_without_one,
-            b26_a_tenant_sees_nothing_of_the_others,
+            a_long_poll_ends_with_a_change_and_advances_without_one,
+            a_tenant_sees_nothing_of_the_others,
             a_wrong_cursor_or_filter_is_refused,
-            b9_dropped_changes_of_keys_are_reported,
+            dropped_changes_of_keys_are_reported,
             a_flood_of_key_changes_costs_no_other_tenant_its_stream_or_its_restore_point,
-            b10_a_token_holds_many_polls_and_each_gets_its_own_change,
+            a_token_holds_many_polls_and_each_gets_its_own_change,
             the_trial_balances_of_one_token_do_not_delay_those_of_another,
             events_have_names_and_decimals,
-            r29_events_keep_to_the_rights,
+            events_keep_to_the_rights,
         ],
     );
-    b30_cursors_of_lost_changes_are_refused(&mut rig, &api);
-    idle_polls_end_with_their_cursors_when_the_node_stops(&mut rig, &api);
+    cursors_of_lost_changes_are_refused(&mut cluster, &api);
+    idle_polls_end_with_their_cursors_when_the_node_stops(&mut cluster, &api);
 }
 
 /// Copies the disk of a node, and returns a function that sets it back to the copy.
-fn copy_disk(rig: &mut Rig, node: NodeId) -> impl FnOnce(&mut Rig) + use<> {
-    let directory = data::directory(rig.cluster.data(), node);
+fn copy_disk(cluster: &mut Rig, node: NodeId) -> impl FnOnce(&mut Rig) + use<> {
+    let directory = data::directory(cluster.cluster.data(), node);
     let copy = directory.with_extension("copy");
-    rig.cluster.stop_all().unwrap();
+    cluster.cluster.stop_all().unwrap();
     copy_all(&directory, &copy);
-    rig.start_all();
-    move |rig| {
-        rig.cluster.stop_all().unwrap();
-        put_back(rig, node, &copy);
-        rig.start_all();
+    cluster.start_all();
+    move |cluster| {
+        cluster.cluster.stop_all().unwrap();
+        put_back(cluster, node, &copy);
+        cluster.start_all();
     }
 }
 
-fn b30_cursors_of_lost_changes_are_refused(rig: &mut Rig, api: &Api) {
-    let [tenant] = rig.tokens(["yen --role reader --ledgers 392 --names all"]).map(|token| api.as_user(&token));
+fn cursors_of_lost_changes_are_refused(cluster: &mut Rig, api: &Api) {
+    let [tenant] = cluster.tokens(["yen --role reader --ledgers 392 --names all"]).map(|token| api.as_user(&token));
     let before = now(api);
     let body = one("bank", "alice", "5.00");
     api.pay("kept", &body).is(201);
     let cursors = |name: &str| {
         let page = get(api, &format!("from={before}")).is(200).json;
-        let own = page["transactions"].as_array().unwrap().iter().find(|it| it["name"] == name).unwrap();
+        let own =
+            page["transactions"].as_array().unwrap().iter().find(|transaction| transaction["name"] == name).unwrap();
         let unselected = [(api, "code=999"), (&tenant, "keys=")];
         let [filtered, hidden] =
             unselected.map(|(api, query)| cursor(&get(api, &format!("from={before}&{query}")).json));
         [cursor(&page), cursor(own), filtered, hidden, now(api)]
     };
     let kept = cursors("kept");
-    let set_back = copy_disk(rig, NodeId(1));
+    let set_back = copy_disk(cluster, NodeId(1));
     api.pay("lost", &body).is(201);
     let lost = cursors("lost");
     let event = || api.get(&format!("/v1/events?from={}", kept[0])).is(200).json["data"][0].clone();
     let first = event();
-    let mut follower = rig.spawn(&format!("changes --from {} --follow", kept[0]));
+    let mut follower = cluster.spawn(&format!("changes --from {} --follow", kept[0]));
     let mut followed = BufReader::new(follower.stdout.take().unwrap()).lines();
     assert!(followed.next().unwrap().unwrap().contains("\"lost\""));
 
-    set_back(rig);
+    set_back(cluster);
     // First the cluster is behind the cursors, and then beyond them, with the same payment.
     for _ in 0..2 {
         for (from, api) in lost.iter().flat_map(|from| [(from, api), (from, &tenant)]) {
@@ -84,52 +85,53 @@ fn b30_cursors_of_lost_changes_are_refused(rig: &mut Rig, api: &Api) {
         api.pay("lost", &body).is(201);
     }
     api.get(&format!("/v1/events?from={}", lost[0])).fails(409, "cursor_diverged");
-    r21_a_payment_that_is_sent_again_keeps_its_event(&first, &event());
+    a_payment_that_is_sent_again_keeps_its_event(&first, &event());
     assert!(followed.next().is_none(), "a reader that kept running must not get the payment twice");
     let output = follower.wait_with_output().unwrap();
     assert!(output.status.code() == Some(2) && text(&output.stderr).contains("old disks"), "{output:?}");
     for line in
         [format!("changes --from {}", lost[0]), format!("ledger trial-balance --ledger EUR --cursor {}", lost[0])]
     {
-        rig.expect(2, &line, "old disks");
+        cluster.expect(2, &line, "old disks");
     }
-    rig.says(0, "backup again");
+    cluster.says(0, "backup again");
     for command in ["changes --backup again --from", "backup restore again --prepare new.toml --cursor"] {
-        rig.expect(2, &format!("{command} {}", lost[0]), "old disks");
+        cluster.expect(2, &format!("{command} {}", lost[0]), "old disks");
     }
 
-    rig.says(0, "shard move s0 g2");
+    cluster.says(0, "shard move s0 g2");
     for from in kept {
         assert_eq!(names(&read(api, &from, "limit=10")), ["lost"]);
         assert!(read(&tenant, &from, "limit=10").is_empty());
     }
 }
 
-fn r21_a_payment_that_is_sent_again_keeps_its_event(first: &Value, second: &Value) {
+fn a_payment_that_is_sent_again_keeps_its_event(first: &Value, second: &Value) {
     assert_has(second, &json!({"id": first["id"], "data": {"id": "lost"}}));
     assert_ne!(second["cursor"], first["cursor"]);
 }
 
 #[test]
 fn an_unreadable_transaction_is_reported_and_can_be_skipped() {
-    let mut rig = Rig::with_http("http-unreadable", &configuration(2, &[&[1], &[2]]));
-    let api = Api::new(&rig);
-    let [tenant] = rig.tokens(["one --role reader --ledgers 1 --names all"]).map(|token| api.as_user(&token));
+    let mut cluster = Rig::with_http("http-unreadable", &configuration(2, &[&[1], &[2]]));
+    let api = Api::new(&cluster);
+    let [tenant] = cluster.tokens(["one --role reader --ledgers 1 --names all"]).map(|token| api.as_user(&token));
     let from = now(&api);
-    let set_back = copy_disk(&mut rig, NodeId(2));
+    let set_back = copy_disk(&mut cluster, NodeId(2));
     for (id, credit) in [(1, 2), (2, 1001), (3, 3)] {
-        rig.says(0, &format!("transfer 1 {credit} 1 --id {id}"));
+        cluster.says(0, &format!("transfer 1 {credit} 1 --id {id}"));
     }
     // The second transfer loses its credit side.
-    set_back(&mut rig);
-    let credits = |all: &[Value]| json!(all.iter().map(|it| &it["changes"][0]["credit"]).collect::<Vec<_>>());
+    set_back(&mut cluster);
+    let credits =
+        |all: &[Value]| json!(all.iter().map(|transaction| &transaction["changes"][0]["credit"]).collect::<Vec<_>>());
     let page = get(&tenant, &format!("from={from}")).is(200).has(json!({"has_more": true})).json;
     assert_eq!(credits(page["transactions"].as_array().unwrap()), json!(["2"]));
     let problem = get(&tenant, &format!("from={}", cursor(&page))).fails(409, "unreadable_change").json;
-    assert!(text(&rig.cli(&["cluster", "health"]).stdout).contains("unreadable_change"));
+    assert!(text(&cluster.cli(&["cluster", "health"]).stdout).contains("unreadable_change"));
 
     let after = problem["detail"].as_str().unwrap().split_once("continue from ").unwrap().1.split('.').next().unwrap();
-    rig.expect(1, &format!("changes --from {from}"), after);
+    cluster.expect(1, &format!("changes --from {from}"), after);
     for api in [&api, &tenant] {
         assert_eq!(credits(&read(api, after, "limit=10")), json!(["3"]));
     }
@@ -140,12 +142,16 @@ fn a_cursor_beyond_the_restored_cut_is_refused() {
     let [cut, beyond] = [10, 11].map(|timestamp| ChangeCursor::before(ClusterId(7), Timestamp(timestamp)));
     let users = "[[user]]\nname = 'owner'\nroles = ['operator', 'admin']";
     let restore = format!("[restore]\nusers = {users:?}\ncut = \"{cut}\"\nancestors = []\nnonce = \"a\"\n");
-    let rig = Rig::with_http("http-diverged", &(configuration(1, &[&[1], &[1]]) + &restore));
-    let resumed = ChangeCursor { cluster: rig.client.cluster(), ..cut };
-    Api::new(&rig).get(&format!("/v1/changes?from={beyond}")).fails(409, "cursor_diverged").says(&resumed.to_string());
+    let cluster = Rig::with_http("http-diverged", &(configuration(1, &[&[1], &[1]]) + &restore));
+    let resumed = ChangeCursor { cluster: cluster.client.cluster(), ..cut };
+    Api::new(&cluster)
+        .get(&format!("/v1/changes?from={beyond}"))
+        .fails(409, "cursor_diverged")
+        .says(&resumed.to_string());
 }
 
-/// Sends long polls, and returns when they have all given up their turns to read, for which the last request has waited.
+/// Sends long polls, and returns when they have all given up their turns to read, for which the last request has
+/// waited.
 fn idle_polls(api: &Api, queries: &[&str]) -> Vec<TcpStream> {
     let from = now(api);
     let polls: Vec<_> =
@@ -155,8 +161,8 @@ fn idle_polls(api: &Api, queries: &[&str]) -> Vec<TcpStream> {
     polls
 }
 
-fn b10_a_token_holds_many_polls_and_each_gets_its_own_change(rig: &Rig, api: &Api) {
-    let [reader] = rig.tokens(["polls --role reader --keys all"]).map(|token| api.as_user(&token));
+fn a_token_holds_many_polls_and_each_gets_its_own_change(cluster: &Rig, api: &Api) {
+    let [reader] = cluster.tokens(["polls --role reader --keys all"]).map(|token| api.as_user(&token));
     api.open(&[("paid", "0.00"), ("poor", "0.00"), ("held", "0.00")]);
     let hold = json!({"transfers": [leg("bank", "held", "1.00")], "hold": {"seconds": 600}});
     let cases = [
@@ -186,20 +192,22 @@ fn b10_a_token_holds_many_polls_and_each_gets_its_own_change(rig: &Rig, api: &Ap
     }
 }
 
-fn idle_polls_end_with_their_cursors_when_the_node_stops(rig: &mut Rig, api: &Api) {
+fn idle_polls_end_with_their_cursors_when_the_node_stops(cluster: &mut Rig, api: &Api) {
     let from = now(api);
     let polls = idle_polls(api, &["code=999"; 200]);
-    // Small polls read side by side, and one that is still in its first read has no cursor. This one outlasts those reads.
+    // Small polls read side by side, and one that is still in its first read has no cursor. This one outlasts those
+    // reads.
     api.with("Prefer", "wait=1").get(&format!("/v1/changes?from={from}&code=999")).is(200);
-    rig.cluster.stop_all().unwrap();
+    cluster.cluster.stop_all().unwrap();
     let ended = json!({"transactions": [], "cursor": from, "has_more": true});
     for poll in polls {
         drop(Reply::read(poll).is(200).has(ended.clone()));
     }
 }
 
-fn the_trial_balances_of_one_token_do_not_delay_those_of_another(rig: &Rig, api: &Api) {
-    let [greedy] = rig.tokens(["greedy --role reader --ledgers 392 --names greedy"]).map(|token| api.as_user(&token));
+fn the_trial_balances_of_one_token_do_not_delay_those_of_another(cluster: &Rig, api: &Api) {
+    let [greedy] =
+        cluster.tokens(["greedy --role reader --ledgers 392 --names greedy"]).map(|token| api.as_user(&token));
     let sums: Vec<_> = (0..200).map(|_| greedy.send("GET", "/v1/ledgers/JPY/trial-balance", "")).collect();
     for stream in sums.iter() {
         stream.set_nonblocking(true).unwrap();
@@ -238,7 +246,7 @@ fn read(api: &Api, from: &str, query: &str) -> Vec<Value> {
 }
 
 fn names(transactions: &[Value]) -> Vec<&str> {
-    transactions.iter().filter_map(|it| it["name"].as_str()).collect()
+    transactions.iter().filter_map(|transaction| transaction["name"].as_str()).collect()
 }
 
 fn every_change_has_its_type(_: &Rig, api: &Api) {
@@ -276,7 +284,7 @@ fn every_change_has_its_type(_: &Rig, api: &Api) {
     assert_eq!(names(&read(api, &from, "code=999&keys=k/")), ["put", "delete"]);
 }
 
-fn b8_a_long_poll_ends_with_a_change_and_advances_without_one(_: &Rig, api: &Api) {
+fn a_long_poll_ends_with_a_change_and_advances_without_one(_: &Rig, api: &Api) {
     let from = now(api);
     let poll = api.send("GET", &format!("/v1/changes?from={from}"), "");
     // Only one group has a part in this, and the other stays quiet.
@@ -287,9 +295,9 @@ fn b8_a_long_poll_ends_with_a_change_and_advances_without_one(_: &Rig, api: &Api
     assert!(next > from && read(api, &next, "limit=1").is_empty());
 }
 
-fn b26_a_tenant_sees_nothing_of_the_others(rig: &Rig, api: &Api) {
+fn a_tenant_sees_nothing_of_the_others(cluster: &Rig, api: &Api) {
     let users = ["shop --role poster --ledgers 978 --names shop", "rival --role poster --ledgers 392 --names rival"];
-    let [shop, rival] = rig.tokens(users).map(|token| api.as_user(&token));
+    let [shop, rival] = cluster.tokens(users).map(|token| api.as_user(&token));
     let from = now(api);
     shop.pay("shop:1", &one("alice", "bank", "1.00")).is(201);
     shop.pay("shop:2", &one("alice", "bank", "999.00")).is(402);
@@ -301,8 +309,8 @@ fn b26_a_tenant_sees_nothing_of_the_others(rig: &Rig, api: &Api) {
     assert_eq!(read(api, &from, "keys=")[0]["by"], "shop");
     assert_eq!(json!(read(&rival, &from, "keys=")), json!([]));
     let seen = read(&rival, "start", "keys=");
-    let mut changes = seen.iter().flat_map(|it| it["changes"].as_array().unwrap());
-    assert!(!seen.is_empty() && changes.all(|it| it["ledger"] == 392), "{seen:?}");
+    let mut changes = seen.iter().flat_map(|transaction| transaction["changes"].as_array().unwrap());
+    assert!(!seen.is_empty() && changes.all(|change| change["ledger"] == 392), "{seen:?}");
 }
 
 fn a_wrong_cursor_or_filter_is_refused(_: &Rig, api: &Api) {
@@ -324,22 +332,22 @@ fn a_wrong_cursor_or_filter_is_refused(_: &Rig, api: &Api) {
     get(api, "ledger=GBP").fails(404, "no_such_ledger");
 }
 
-fn b9_dropped_changes_of_keys_are_reported(rig: &Rig, api: &Api) {
+fn dropped_changes_of_keys_are_reported(cluster: &Rig, api: &Api) {
     let from = now(api);
     for round in 0..4 {
         let put = json!({"key": "b9", "put": round.to_string().repeat(30_000)});
         api.pay(&format!("b9:{round}"), &json!({"transfers": [leg("bank", "alice", "1.00")], "writes": [put]})).is(201);
     }
     get(api, &format!("from={from}&keys=")).fails(410, "keys_trimmed");
-    rig.expect(1, &format!("changes --from {from} --keys b"), "keys_trimmed");
+    cluster.expect(1, &format!("changes --from {from} --keys b"), "keys_trimmed");
     assert_eq!(names(&read(api, &from, "limit=10")), ["b9:0", "b9:1", "b9:2", "b9:3"]);
     assert!(read(api, &now(api), "keys=").is_empty());
 }
 
-fn a_flood_of_key_changes_costs_no_other_tenant_its_stream_or_its_restore_point(rig: &Rig, api: &Api) {
+fn a_flood_of_key_changes_costs_no_other_tenant_its_stream_or_its_restore_point(cluster: &Rig, api: &Api) {
     let users = ["good --role poster --names good --keys good", "evil --role poster --names evil --keys evil"];
-    let [good, evil] = rig.tokens(users).map(|token| api.as_user(&token));
-    rig.says(0, "backup b");
+    let [good, evil] = cluster.tokens(users).map(|token| api.as_user(&token));
+    cluster.says(0, "backup b");
     let from = now(api);
     good.pay("good:1", &json!({"writes": [{"key": "good/order", "put": "paid"}]})).is(201);
     for (round, text) in ["x".repeat(30_000).as_str(), "x", "x", "x"].into_iter().enumerate() {
@@ -349,10 +357,10 @@ fn a_flood_of_key_changes_costs_no_other_tenant_its_stream_or_its_restore_point(
     get(&evil, &format!("from={from}&keys=")).fails(410, "keys_trimmed");
     assert_eq!(names(&read(&good, &from, "keys=&code=999")), ["good:1"]);
 
-    rig.says(0, "backup b");
-    rig.expect(0, &format!("changes --backup b --from {from} --keys good/"), "key_set");
-    rig.expect(2, "backup restore b --before good:2 --prepare new.toml", "lacks the keys of `evil`");
-    rig.expect(
+    cluster.says(0, "backup b");
+    cluster.expect(0, &format!("changes --backup b --from {from} --keys good/"), "key_set");
+    cluster.expect(2, "backup restore b --before good:2 --prepare new.toml", "lacks the keys of `evil`");
+    cluster.expect(
         0,
         "backup restore b --before good:2 --prepare new.toml --without-lost-keys",
         "the keys of `evil` are left out",

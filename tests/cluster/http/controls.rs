@@ -12,16 +12,16 @@ use crate::support::{Rig, until};
 
 #[test]
 fn accounts_are_frozen_overdrawn_forced_and_annotated() {
-    let (rig, api) = start("http-controls", &[1]);
+    let (cluster, api) = start("http-controls", &[1]);
     run(
-        &rig,
+        &cluster,
         &api,
         checks![
             a_freeze_rejects_what_it_says,
             no_debit_that_is_sent_after_a_freeze_commits,
             a_limit_is_exact_and_may_be_below_the_debt,
-            r17_sweeps_never_use_the_limit,
-            r18_a_late_copy_does_not_undo_the_next_freeze,
+            sweeps_never_use_the_limit,
+            a_late_copy_does_not_undo_the_next_freeze,
             forcing_needs_its_own_role,
             metadata_belongs_to_its_ledger_and_is_in_no_record,
             every_update_shows_who_made_it,
@@ -148,7 +148,7 @@ fn a_limit_is_exact_and_may_be_below_the_debt(_: &Rig, api: &Api) {
     }
 }
 
-fn r17_sweeps_never_use_the_limit(_: &Rig, api: &Api) {
+fn sweeps_never_use_the_limit(_: &Rig, api: &Api) {
     api.open(&[("s:dana", "100.00")]);
     api.pay("s:limit", &limit("s:dana", "5000.00")).is(201);
     for reply in api.race(8, |api, index| api.pay(&format!("s:{index}"), &one("s:dana", "bank", "sweep"))) {
@@ -159,7 +159,7 @@ fn r17_sweeps_never_use_the_limit(_: &Rig, api: &Api) {
     assert_eq!(api.balance("s:dana"), "0.00");
 }
 
-fn r18_a_late_copy_does_not_undo_the_next_freeze(_: &Rig, api: &Api) {
+fn a_late_copy_does_not_undo_the_next_freeze(_: &Rig, api: &Api) {
     api.open(&[("c:dana", "1.00")]);
     let thaw = frozen("c:dana", "no");
     api.post("/v1/transactions", thaw.clone()).fails(400, "idempotency_key_required");
@@ -170,9 +170,9 @@ fn r18_a_late_copy_does_not_undo_the_next_freeze(_: &Rig, api: &Api) {
     get(api, "c:dana").has(json!({"frozen": "all"}));
 }
 
-fn forcing_needs_its_own_role(rig: &Rig, api: &Api) {
+fn forcing_needs_its_own_role(cluster: &Rig, api: &Api) {
     let [clearing, officer] =
-        rig.tokens(["clearing --role forcer", "officer --role manager"]).map(|it| api.as_user(&it));
+        cluster.tokens(["clearing --role forcer", "officer --role manager"]).map(|token| api.as_user(&token));
     api.open(&[("x:dana", "10.00"), ("x:eve", "7.00")]);
     clearing.pay("x:1", &frozen("x:dana", "all")).fails(403, "denied").says("manager");
     officer.pay("x:1", &frozen("x:dana", "all")).is(201);
@@ -194,9 +194,9 @@ fn forcing_needs_its_own_role(rig: &Rig, api: &Api) {
     assert_eq!(api.balance("x:eve"), "0.00");
 }
 
-fn metadata_belongs_to_its_ledger_and_is_in_no_record(rig: &Rig, api: &Api) {
+fn metadata_belongs_to_its_ledger_and_is_in_no_record(cluster: &Rig, api: &Api) {
     let users = ["desk --role reader --ledgers 978 --names desk", "yen --role manager --ledgers 392 --names yen"];
-    let [desk, yen] = rig.tokens(users).map(|it| api.as_user(&it));
+    let [desk, yen] = cluster.tokens(users).map(|token| api.as_user(&token));
     let from = now(api);
     let set = |metadata: Value| update("m:dana", json!({"metadata": metadata}));
     api.open(&[("m:dana", "0.00")]);
@@ -217,10 +217,10 @@ fn metadata_belongs_to_its_ledger_and_is_in_no_record(rig: &Rig, api: &Api) {
     }
 }
 
-fn every_update_shows_who_made_it(rig: &Rig, api: &Api) {
+fn every_update_shows_who_made_it(cluster: &Rig, api: &Api) {
     let users =
         ["risk --role manager,forcer --ledgers 978 --names all", "viewer --role reader --ledgers 978 --names all"];
-    let [risk, viewer] = rig.tokens(users).map(|it| api.as_user(&it));
+    let [risk, viewer] = cluster.tokens(users).map(|token| api.as_user(&token));
     api.open(&[("w:dana", "0.00")]);
     let from = now(api);
     risk.pay("w:1", &update("w:dana", json!({"frozen": "debits", "overdraft_limit": "5.00"}))).is(201);
@@ -251,8 +251,8 @@ fn every_update_shows_who_made_it(rig: &Rig, api: &Api) {
         {"changes": [{"type": "account_updated"}]},
     ]}));
 
-    rig.says(0, "ledger export controls --as jsonl");
-    let exported = std::fs::read_to_string(rig.scratch.0.join("controls/updates.jsonl")).unwrap();
+    cluster.says(0, "ledger export controls --as jsonl");
+    let exported = std::fs::read_to_string(cluster.scratch.0.join("controls/updates.jsonl")).unwrap();
     let rows = exported.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
     let expected = json!([
         {"name": "w:1", "author": "risk", "frozen": "debits", "overdraft_limit": "500", "forced": false},
@@ -262,33 +262,33 @@ fn every_update_shows_who_made_it(rig: &Rig, api: &Api) {
     assert_has(&rows.filter(|row| row["account_name"] == "w:dana").collect::<Value>(), &expected);
 }
 
-fn the_commands_do_the_same(rig: &Rig, api: &Api) {
+fn the_commands_do_the_same(cluster: &Rig, api: &Api) {
     api.open(&[("k:dana", "0.00")]);
     let line = "account update k:dana --ledger EUR --frozen debits --overdraft-limit 5.00 --metadata tier=gold";
-    rig.expect(2, line, "--name");
-    rig.expect(2, "account update k:dana --ledger EUR --name k:1", "--frozen");
-    rig.says(0, &format!("{line} --name k:1"));
-    rig.expect(6, "account update k:dana --ledger EUR --frozen all --name k:1", "Before you try again");
+    cluster.expect(2, line, "--name");
+    cluster.expect(2, "account update k:dana --ledger EUR --name k:1", "--frozen");
+    cluster.says(0, &format!("{line} --name k:1"));
+    cluster.expect(6, "account update k:dana --ledger EUR --frozen all --name k:1", "Before you try again");
     let same = json!({"frozen": "debits", "overdraft_limit": "5.00", "metadata": {"tier": "gold"}});
     assert_eq!(api.pay("k:1", &update("k:dana", same.clone())).is(201).header("idempotent-replayed"), "true");
-    let shown = rig.says(0, "account show k:dana --ledger EUR --metadata --output json");
+    let shown = cluster.says(0, "account show k:dana --ledger EUR --metadata --output json");
     assert_has(&serde_json::from_str(shown.lines().next().unwrap()).unwrap(), &same);
-    rig.expect(1, "pay k:dana bank 1.00 --ledger EUR --name k:5", "frozen");
-    rig.expect(1, "pay k:dana bank 1.00 --ledger EUR --name k:3", "a manager ends it");
-    rig.expect(1, "account update bank --ledger EUR --overdraft-limit 1.00 --name k:4", "the rule no_overdraft");
-    rig.expect(2, "pay k:dana bank 1.00 --ledger EUR --force --hold forever", "--force");
+    cluster.expect(1, "pay k:dana bank 1.00 --ledger EUR --name k:5", "frozen");
+    cluster.expect(1, "pay k:dana bank 1.00 --ledger EUR --name k:3", "a manager ends it");
+    cluster.expect(1, "account update bank --ledger EUR --overdraft-limit 1.00 --name k:4", "the rule no_overdraft");
+    cluster.expect(2, "pay k:dana bank 1.00 --ledger EUR --force --hold forever", "--force");
 
     let update = json!({"ledger": "EUR", "name": "k:dana", "frozen": "no", "metadata": {"tier": ""}});
-    rig.scratch.file("thaw.json", &json!({"id": "k:2", "update": [update]}).to_string());
-    rig.says(0, "txn run thaw.json");
-    rig.says(0, "pay k:dana bank 5.00 --ledger EUR --name k:6");
+    cluster.scratch.file("thaw.json", &json!({"id": "k:2", "update": [update]}).to_string());
+    cluster.says(0, "txn run thaw.json");
+    cluster.says(0, "pay k:dana bank 5.00 --ledger EUR --name k:6");
     for command in ["updates", "statement"] {
-        rig.expect(0, &format!("account {command} k:dana --ledger EUR"), "k:2");
+        cluster.expect(0, &format!("account {command} k:dana --ledger EUR"), "k:2");
     }
 
-    rig.add_users(&["late --role forcer"]);
+    cluster.add_users(&["late --role forcer"]);
     let words: Vec<_> = "pay k:dana bank 9.00 --ledger EUR --force --name late:1 --timeout 30s".split(' ').collect();
-    let output = rig.cli_as("late", &words);
+    let output = cluster.cli_as("late", &words);
     assert!(output.status.success(), "{output:?}");
     assert_eq!(api.balance("k:dana"), "-14.00");
 }

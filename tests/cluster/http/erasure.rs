@@ -58,8 +58,8 @@ fn has_all_markers(path: &Path) -> bool {
 }
 
 /// In microseconds since 1970.
-fn erased_before(rig: &Rig, node: NodeId) -> u64 {
-    let OperatorAnswer::NodeStatus(status) = rig.ask(node, 0, OperatorCall::NodeStatus(NoArguments {})) else {
+fn erased_before(cluster: &Rig, node: NodeId) -> u64 {
+    let OperatorAnswer::NodeStatus(status) = cluster.ask(node, 0, OperatorCall::NodeStatus(NoArguments {})) else {
         panic!("another answer");
     };
     status.erasure.map_or(0, |erasure| erasure.before.0)
@@ -67,8 +67,8 @@ fn erased_before(rig: &Rig, node: NodeId) -> u64 {
 
 #[test]
 fn a_deleted_value_leaves_every_file_stream_and_new_backup() {
-    let (mut rig, api) = start_with("http-erasure", &[1, 2, 3], SETTINGS);
-    let data = rig.cluster.data().to_owned();
+    let (mut cluster, api) = start_with("http-erasure", &[1, 2, 3], SETTINGS);
+    let data = cluster.cluster.data().to_owned();
     let key = format!("customer/{NAME}");
     let directory = |node: NodeId| data.join(node.to_string());
     let metadata =
@@ -81,33 +81,37 @@ fn a_deleted_value_leaves_every_file_stream_and_new_backup() {
             .is(201);
     }
     api.pay("document:1", &metadata(METADATA)).is(201);
-    for node in rig.nodes() {
+    for node in cluster.nodes() {
         let has_snapshot = || found(&directory(node).join("snapshots")).iter().any(|(marker, _)| *marker == VALUE);
         until("the markers are in the files", || has_snapshot() && has_all_markers(&directory(node)));
     }
-    rig.says(0, "backup old");
+    cluster.says(0, "backup old");
 
     api.pay("address:2", &json!({"writes": [{"key": key, "delete": true}]})).is(201);
     api.pay("document:2", &metadata("")).is(201);
     let deleted = drachma_formats::date::now();
-    rig.says(0, "backup early");
-    assert!(has_all_markers(&data) && has_all_markers(&rig.scratch.0.join("early")), "deleting alone erases nothing");
-    assert!(rig.nodes().into_iter().all(|node| erased_before(&rig, node) < deleted));
+    cluster.says(0, "backup early");
+    assert!(
+        has_all_markers(&data) && has_all_markers(&cluster.scratch.0.join("early")),
+        "deleting alone erases nothing"
+    );
+    assert!(cluster.nodes().into_iter().all(|node| erased_before(&cluster, node) < deleted));
 
     let configuration = data.join("cluster.toml");
     let shortened =
         fs::read_to_string(&configuration).unwrap().replace("key_change_seconds = 3600", "key_change_seconds = 2");
     fs::write(&configuration, shortened).unwrap();
-    for node in rig.nodes() {
-        rig.restart(node);
+    for node in cluster.nodes() {
+        cluster.restart(node);
     }
-    // Nothing is sent from here on, so the idle groups must erase by themselves. What a node claims must be true at once.
-    for node in rig.nodes() {
-        until("the node has erased", || erased_before(&rig, node) > deleted + 2_000_000);
+    // Nothing is sent from here on, so the idle groups must erase by themselves. What a node claims must be true at
+    // once.
+    for node in cluster.nodes() {
+        until("the node has erased", || erased_before(&cluster, node) > deleted + 2_000_000);
         assert_eq!(found(&directory(node)), []);
     }
-    rig.expect(0, "status", "are erased on all nodes.");
-    rig.expect(0, "status --output json", r#""erased_before":"2"#);
+    cluster.expect(0, "status", "are erased on all nodes.");
+    cluster.expect(0, "status --output json", r#""erased_before":"2"#);
     assert!(api.get("/v1/cluster").is(200).json["nodes"][0]["erased_before"].is_string());
 
     api.stream("/v1/changes", "keys=").1.fails(410, "keys_trimmed");
@@ -117,23 +121,23 @@ fn a_deleted_value_leaves_every_file_stream_and_new_backup() {
         let has = |marker: &str| page.contains(marker) || page.contains(&BASE64_STANDARD.encode(marker));
         assert!(page.contains("document:2") && !MARKERS.into_iter().any(has), "{page}");
     }
-    rig.says(0, "backup new");
-    rig.says(0, "backup verify new");
-    assert_eq!([found(&data), found(&rig.scratch.0.join("new"))], [[], []]);
-    assert!(has_all_markers(&rig.scratch.0.join("old")), "existing backups keep everything");
+    cluster.says(0, "backup new");
+    cluster.says(0, "backup verify new");
+    assert_eq!([found(&data), found(&cluster.scratch.0.join("new"))], [[], []]);
+    assert!(has_all_markers(&cluster.scratch.0.join("old")), "existing backups keep everything");
     // The request's digest stays, so a late retry writes nothing.
     api.pay("address:1", &json!({"writes": [{"key": key, "put": VALUE}]})).has(json!({"outcome": "committed"}));
-    assert!(!text(&rig.cli(&["kv", "get", &key]).stdout).contains(VALUE));
+    assert!(!text(&cluster.cli(&["kv", "get", &key]).stdout).contains(VALUE));
 
     let aside = directory(NodeId(1)).join("aside/g9-1");
     let is_stalled = || {
-        text(&rig.cli(&["cluster", "health"]).stdout)
+        text(&cluster.cli(&["cluster", "health"]).stdout)
             .contains("not erased in time: a removed replica is kept in aside/")
     };
     fs::create_dir_all(&aside).unwrap();
     until("the stall is reported", is_stalled);
-    rig.expect(0, "status", "are erased on all nodes except n1.");
-    rig.expect(0, "status --output json", r#""erased_except":["n1"]"#);
+    cluster.expect(0, "status", "are erased on all nodes except n1.");
+    cluster.expect(0, "status --output json", r#""erased_except":["n1"]"#);
     fs::remove_dir(&aside).unwrap();
     until("the stall has ended", || !is_stalled());
 }

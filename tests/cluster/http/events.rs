@@ -33,7 +33,7 @@ fn ids(events: &[Value]) -> Vec<&Value> {
     events.iter().map(|event| &event["id"]).collect()
 }
 
-pub(super) fn events_have_names_and_decimals(rig: &Rig, api: &Api) {
+pub(super) fn events_have_names_and_decimals(cluster: &Rig, api: &Api) {
     let from = now(api);
     api.open(&[("card:dana", "100.00")]);
     let reference = "stay-30";
@@ -46,9 +46,9 @@ pub(super) fn events_have_names_and_decimals(rig: &Rig, api: &Api) {
     api.pay("nobody", &one("card:nobody", "bank", "1.00")).is(402);
     let [bank, dana] = ["bank", "card:dana"].map(|name| api.account(name)["number"].as_str().unwrap().parse().unwrap());
     let raw = |id, amount| Operation::Transfer(Transfer { ledger: 978, ..transfer(id, dana, bank, amount) });
-    rig.must_commit(raw(0xe1, 2000));
-    assert_eq!(rig.submit(raw(0xe2, 999_999)), Status::Rejected(Reason::ExceedsCredits));
-    rig.says(0, "kv put events/key value");
+    cluster.must_commit(raw(0xe1, 2000));
+    assert_eq!(cluster.submit(raw(0xe2, 999_999)), Status::Rejected(Reason::ExceedsCredits));
+    cluster.says(0, "kv put events/key value");
     api.put("/v1/ledgers/JPY/accounts/card:eve", json!({"code": 4})).is(201);
     api.ask("PATCH", "/v1/ledgers/JPY/accounts/card:eve", r#"{"closed": true}"#).is(200);
 
@@ -82,14 +82,14 @@ pub(super) fn events_have_names_and_decimals(rig: &Rig, api: &Api) {
     for (after, next) in [(0, 0), (1, 2), (9, 10)] {
         assert_eq!(ids(&read(api, all[after]["cursor"].as_str().unwrap(), "limit=3")), ids(&all[next..]));
     }
-    let printed = rig.says(0, &format!("changes --named --from {from} --output json"));
+    let printed = cluster.says(0, &format!("changes --named --from {from} --output json"));
     let printed: Vec<_> = printed.lines().map(|line| serde_json::from_str::<Value>(line).unwrap()).collect();
     assert_eq!((ids(&printed), &printed[3]["data"]), (ids(all), &all[3]["data"]));
     get(api, "limit=1").is(200).has(json!({"data": [{"data": {"ledger": "EUR", "name": "bank"}}], "accounts": null}));
 
     // A commit without an event does not end a long poll.
     let poll = api.send("GET", &format!("/v1/events?from={}", now(api)), "");
-    rig.says(0, "kv put events/key other");
+    cluster.says(0, "kv put events/key other");
     api.pay("polled", &one("bank", "card:dana", "1.00")).is(201);
     Reply::read(poll).is(200).has(json!({"data": [{"data": {"id": "polled"}}]}));
 
@@ -104,9 +104,11 @@ pub(super) fn events_have_names_and_decimals(rig: &Rig, api: &Api) {
         };
         Reply::read(poll).is(200).has(json!({"data": [{"data": {"id": name}}]}));
     }
-    let counts = ["EUR", "EUR&account=card:dana", "JPY"].map(|it| read(api, &from, &format!("ledger={it}")).len());
+    let counts =
+        ["EUR", "EUR&account=card:dana", "JPY"].map(|filter| read(api, &from, &format!("ledger={filter}")).len());
     assert_eq!(counts, [4, 2, 0]);
-    let printed = rig.says(0, &format!("changes --named --from {from} --ledger EUR --account card:dana --output json"));
+    let printed =
+        cluster.says(0, &format!("changes --named --from {from} --ledger EUR --account card:dana --output json"));
     assert_eq!(printed.lines().count(), 2, "{printed}");
 
     for query in ["from=x", "limit=1001", "keys=", "balances=*a*", "account=card:dana", "type=hold", "type="] {
@@ -114,13 +116,13 @@ pub(super) fn events_have_names_and_decimals(rig: &Rig, api: &Api) {
     }
 }
 
-pub(super) fn r29_events_keep_to_the_rights(rig: &Rig, api: &Api) {
+pub(super) fn events_keep_to_the_rights(cluster: &Rig, api: &Api) {
     let users = [
         "ev-yen --role reader --ledgers 392 --names all",
         "ev-shop --role reader --ledgers 978 --names shop",
         "ev-other --role reader --ledgers 978 --names other",
     ];
-    let [yen, shop, other] = rig.tokens(users).map(|token| api.as_user(&token));
+    let [yen, shop, other] = cluster.tokens(users).map(|token| api.as_user(&token));
     api.open(&[("rights", "5.00")]);
     let from = now(api);
     let metadata = json!({"secret": "Aurora"});

@@ -9,27 +9,27 @@ use crate::support::{Rig, until};
 
 #[test]
 fn without_a_quorum_nothing_is_final_and_nothing_is_forgotten() {
-    let (mut rig, api) = start("http-failures", &[1, 2, 3]);
+    let (mut cluster, api) = start("http-failures", &[1, 2, 3]);
     api.open(&[("alice", "100.00")]);
-    let [unused] = rig.tokens(["watcher --role operator"]);
+    let [unused] = cluster.tokens(["watcher --role operator"]);
     let first = api.pay("before", &one("alice", "bank", "1.00")).is(201);
-    h1_copies_of_a_running_request_wait(&mut rig, &api);
+    copies_of_a_running_request_wait(&mut cluster, &api);
     let now = api.get("/v1/changes?from=now").is(200).json["cursor"].as_str().unwrap().to_owned();
     let poll = api.send("GET", &format!("/v1/changes?from={now}"), "");
-    rig.cluster.kill_all(&[NodeId(2), NodeId(3)]).unwrap();
-    b31_a_node_that_is_cut_off_shows_nothing_as_current(&api, &now);
+    cluster.cluster.kill_all(&[NodeId(2), NodeId(3)]).unwrap();
+    a_node_that_is_cut_off_shows_nothing_as_current(&api, &now);
     Reply::read(poll).fails(503, "unavailable");
-    h17_the_console_needs_no_quorum(&api.as_user(&unused));
+    the_console_needs_no_quorum(&api.as_user(&unused));
     a_request_is_charged_for_what_it_will_read(&api);
-    h2_only_outcomes_are_stored_and_for_good(&mut rig, &api, &first);
+    only_outcomes_are_stored_and_for_good(&mut cluster, &api, &first);
 }
 
-fn h1_copies_of_a_running_request_wait(rig: &mut Rig, api: &Api) {
+fn copies_of_a_running_request_wait(cluster: &mut Rig, api: &Api) {
     api.open(&[("bob", "0.00")]);
     let others = [NodeId(2), NodeId(3)];
     let body = one("bank", "bob", "1.00");
     for node in others.iter() {
-        rig.cluster.pause(*node).unwrap();
+        cluster.cluster.pause(*node).unwrap();
     }
     let copies = [(); 3].map(|()| api.with("Idempotency-Key", "h1").send("POST", "/v1/transactions", body.to_string()));
     // The node has had the others for at least as long as this copy waits.
@@ -40,7 +40,7 @@ fn h1_copies_of_a_running_request_wait(rig: &mut Rig, api: &Api) {
         copy.set_nonblocking(false).unwrap();
     }
     for node in others.iter() {
-        rig.cluster.resume(*node).unwrap();
+        cluster.cluster.resume(*node).unwrap();
     }
     let replies = copies.map(|copy| Reply::read(copy).is(201));
     assert!(replies.iter().all(|reply| reply.text == replies[0].text));
@@ -48,11 +48,11 @@ fn h1_copies_of_a_running_request_wait(rig: &mut Rig, api: &Api) {
 }
 
 /// The node cannot tell whether the others are down, or commit without it.
-fn b31_a_node_that_is_cut_off_shows_nothing_as_current(api: &Api, cursor: &str) {
+fn a_node_that_is_cut_off_shows_nothing_as_current(api: &Api, cursor: &str) {
     let hasty = api.with("Prefer", "wait=1");
     let changes = format!("changes?from={cursor}");
-    let account =
-        ["", "?at=2020-01-01T00:00:00Z", "/entries", "/holds"].map(|it| format!("ledgers/EUR/accounts/alice{it}"));
+    let account = ["", "?at=2020-01-01T00:00:00Z", "/entries", "/holds"]
+        .map(|suffix| format!("ledgers/EUR/accounts/alice{suffix}"));
     let others = [
         "ledgers",
         "ledgers/GBP",
@@ -73,7 +73,7 @@ fn b31_a_node_that_is_cut_off_shows_nothing_as_current(api: &Api, cursor: &str) 
     until("the check for load balancers fails", || Reply::read(api.send("GET", "/v1/health", "")).status == 503);
 }
 
-fn h17_the_console_needs_no_quorum(api: &Api) {
+fn the_console_needs_no_quorum(api: &Api) {
     api.get("/v1/whoami").is(200).has(json!({"user": "watcher"}));
     api.without("Authorization").get("/").is(200);
     until("the report shows the outage", || {
@@ -97,7 +97,7 @@ fn a_request_is_charged_for_what_it_will_read(api: &Api) {
     Reply::read(refused).fails(429, "overloaded");
 }
 
-fn h2_only_outcomes_are_stored_and_for_good(rig: &mut Rig, api: &Api, before: &Reply) {
+fn only_outcomes_are_stored_and_for_good(cluster: &mut Rig, api: &Api, before: &Reply) {
     let hasty = api.with("Prefer", "wait=1");
     let body = one("alice", "bank", "10.00");
     hasty.pay("during", &body).fails(503, "unavailable").has(json!({"id": "during"}));
@@ -110,8 +110,8 @@ fn h2_only_outcomes_are_stored_and_for_good(rig: &mut Rig, api: &Api, before: &R
     let batch = json!({"transactions": [{"id": "during", "transfers": body["transfers"]}]});
     hasty.post("/v1/batch", batch).is(200).has(json!({"unknown": 1, "results": [{"status": 503}]}));
 
-    rig.cluster.kill(NodeId(1)).unwrap();
-    rig.start_all();
+    cluster.cluster.kill(NodeId(1)).unwrap();
+    cluster.start_all();
     until("the payment gets its outcome", || api.pay("during", &body).status != 503);
     api.pay("during", &body).is(201);
     api.pay("before", &one("alice", "bank", "1.00")).replays(before);

@@ -87,16 +87,16 @@ pub(super) fn support_finds_a_payment_by_what_it_knows(_: &Rig, api: &Api) {
     api.get(&format!("{PATH}?ledger=XXX")).fails(404, "no_such_ledger");
 }
 
-pub(super) fn r4_a_reference_alone_only_finds_money(_: &Rig, api: &Api) {
+pub(super) fn a_reference_alone_only_finds_money(_: &Rig, api: &Api) {
     api.open(&[("r4:shop", "0.00")]);
     pay(api, "r4:zero", json!({"transfers": [leg("bank", "r4:shop", "0.00")], "reference": "r4"}), 201);
     finds(api, "reference=r4", "");
     finds(api, "reference=r4&outcome=committed", "r4:zero");
 }
 
-pub(super) fn r29_a_tenant_lists_only_its_own(rig: &Rig, api: &Api) {
+pub(super) fn a_tenant_lists_only_its_own(cluster: &Rig, api: &Api) {
     let users = ["yen --role reader --ledgers 392 --names all", "r29 --role reader --ledgers 978 --names r29"];
-    let [yen, prefixed] = rig.tokens(users).map(|token| api.as_user(&token));
+    let [yen, prefixed] = cluster.tokens(users).map(|token| api.as_user(&token));
     api.open(&[("r29:a", "0.00")]);
     for (key, mut body) in [
         ("r29:key", json!({"writes": [{"key": "r29/1", "put": "x"}]})),

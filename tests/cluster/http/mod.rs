@@ -1,4 +1,4 @@
-//! The HTTP API on real clusters. A function whose name begins with `h7_` replays hazard H7 of `docs/internals/hazards.md`.
+//! The HTTP API on real clusters.
 //!
 //! Starting a cluster costs more than most checks, so each test runs several on one.
 
@@ -26,7 +26,7 @@ use serde_json::json;
 use crate::support::{Rig, configuration};
 use api::Api;
 
-/// Whatever the machine, these tests run the front on several threads.
+/// Whatever the machine, these tests run the HTTP server on several threads.
 const THREADS: &str = "[http]\nthreads = 3\n";
 
 /// A cluster with two groups, the ledgers EUR and JPY, and in each a `bank` that may go below zero.
@@ -36,20 +36,20 @@ fn start(name: &str, nodes: &[u16]) -> (Rig, Api) {
 
 /// The same with more sections in its configuration.
 fn start_with(name: &str, nodes: &[u16], more: &str) -> (Rig, Api) {
-    let rig = Rig::with_http(name, &(configuration(nodes.len() as u16, &[nodes, nodes]) + THREADS + more));
-    let api = Api::new(&rig);
+    let cluster = Rig::with_http(name, &(configuration(nodes.len() as u16, &[nodes, nodes]) + THREADS + more));
+    let api = Api::new(&cluster);
     for (ledger, number, scale) in [("EUR", 978, 2), ("JPY", 392, 0)] {
         api.put(&format!("/v1/ledgers/{ledger}"), json!({"number": number, "scale": scale})).is(201);
         api.put(&format!("/v1/ledgers/{ledger}/accounts/bank"), json!({"rule": "none"})).is(201);
     }
-    (rig, api)
+    (cluster, api)
 }
 
 type Check = (&'static str, fn(&Rig, &Api));
 
 /// Runs every check, also after one has failed.
-fn run(rig: &Rig, api: &Api, checks: &[Check]) {
-    let fails = |(_, check): &&Check| catch_unwind(AssertUnwindSafe(|| check(rig, api))).is_err();
+fn run(cluster: &Rig, api: &Api, checks: &[Check]) {
+    let fails = |(_, check): &&Check| catch_unwind(AssertUnwindSafe(|| check(cluster, api))).is_err();
     let failed: Vec<&str> = checks.iter().filter(fails).map(|(name, _)| *name).collect();
     assert!(failed.is_empty(), "failed: {failed:?}");
 }

@@ -45,7 +45,7 @@ fn percent_encoded(name: &str) -> String {
 
 #[test]
 fn generated_keys_name_transactions() {
-    let (rig, api) = start("http-generated-keys", &[1]);
+    let (cluster, api) = start("http-generated-keys", &[1]);
     api.open(&[("alice", "0.00")]);
     let mut rng = Rng::new(1);
     let [holds, captures, refunds, unused] = std::array::from_fn(|_| generated_keys(&mut rng));
@@ -54,13 +54,13 @@ fn generated_keys_name_transactions() {
         let first = api.pay(hold, &body).is(201).has(json!({"id": hold}));
         api.pay(&format!("\"{hold}\""), &body).replays(&first);
         api.get(first.header("location")).is(200).has(json!({"id": hold}));
-        rig.expect(0, &format!("pay bank alice 3.00 --ledger EUR --hold 600s --name {hold}"), "replayed");
+        cluster.expect(0, &format!("pay bank alice 3.00 --ledger EUR --hold 600s --name {hold}"), "replayed");
 
         let captured = api.follow(capture, &format!("{}/capture", percent_encoded(hold)), json!({"full": true}));
         captured.is(201).has(json!({"captures": hold}));
-        rig.says(0, &format!("txn reverse {capture} 2.00 --name {refund}"));
-        rig.expect(0, &format!("txn show {refund}"), capture);
-        rig.says(0, &format!("txn cancel --name {unused}"));
+        cluster.says(0, &format!("txn reverse {capture} 2.00 --name {refund}"));
+        cluster.expect(0, &format!("txn show {refund}"), capture);
+        cluster.says(0, &format!("txn cancel --name {unused}"));
         api.pay(unused, &one("bank", "alice", "1.00")).fails(402, "cancelled");
 
         // One row a page, so that the name passes through a cursor.
@@ -69,12 +69,12 @@ fn generated_keys_name_transactions() {
         assert_eq!(found, [capture, hold]);
     }
     assert_eq!(api.balance("alice"), format!("{}.00", holds.len()));
-    rig.says(0, "cluster audit");
+    cluster.says(0, "cluster audit");
 }
 
 #[test]
 fn a_ledger_needs_no_number() {
-    let (rig, api) = start("http-ledger-numbers", &[1]);
+    let (cluster, api) = start("http-ledger-numbers", &[1]);
     let define = |name: &str, scale: usize| api.put(&format!("/v1/ledgers/{name}"), json!({"scale": scale}));
 
     define("EUR", 2).is(200).has(json!({"number": 978}));
@@ -91,16 +91,16 @@ fn a_ledger_needs_no_number() {
     // CHF would get this number. Another ledger has it, and the next two have accounts.
     let preferred = 1_669_932_824;
     api.put("/v1/ledgers/OTHER", json!({"number": preferred, "scale": 2})).is(201);
-    let books = Books::new(rig.client.clone());
+    let books = Books::new(cluster.client.clone());
     for (ledger, account) in [(preferred + 1, "~100001"), (preferred + 2, "stray")] {
         let create = Create::new(ledger.to_string().parse().unwrap(), account.parse().unwrap());
-        rig.block_on(books.create(&create, None)).unwrap();
+        cluster.block_on(books.create(&create, None)).unwrap();
     }
-    rig.expect(0, "ledger define CHF --scale 2", "created");
-    rig.expect(0, "ledger define CHF --scale 2", "exists");
+    cluster.expect(0, "ledger define CHF --scale 2", "created");
+    cluster.expect(0, "ledger define CHF --scale 2", "exists");
     define("CHF", 2).is(200).has(json!({"number": preferred + 3}));
 
-    let [token] = rig.tokens(["swiss --role manager --ledgers CHF --names swiss"]);
+    let [token] = cluster.tokens(["swiss --role manager --ledgers CHF --names swiss"]);
     let swiss = api.as_user(&token);
     swiss.put("/v1/ledgers/CHF", json!({"scale": 2})).is(200);
     swiss.put("/v1/ledgers/CHF/accounts/alice", json!({})).is(201);

@@ -14,28 +14,28 @@ use crate::support::{Rig, until};
 
 #[test]
 fn payments_over_http_never_pay_twice() {
-    let (rig, api) = start("http-payments", &[1, 2, 3]);
+    let (cluster, api) = start("http-payments", &[1, 2, 3]);
     run(
-        &rig,
+        &cluster,
         &api,
         checks![
-            h1_copies_of_a_request_get_the_same_answer,
-            h3_a_payment_is_found_or_cancelled_by_its_key,
-            h4_a_reused_key_is_a_conflict_on_every_path,
-            h5_of_racing_bodies_under_one_key_one_pays,
-            h6_the_first_response_that_arrives_may_be_a_replay,
-            h7_a_rejection_says_that_it_uses_up_the_key,
-            h8_racing_refunds_never_exceed_the_payment,
-            h9_a_reversal_passes_through_an_empty_account,
-            h10_a_repeated_sweep_is_a_replay_and_zero_is_nothing,
-            h11_a_capture_covers_every_leg,
-            h12_no_spelling_of_an_amount_pays_a_hundredfold,
-            h22_only_an_account_with_a_rule_can_be_swept,
-            h23_only_what_was_posted_can_be_reversed,
-            h24_a_cancel_is_no_refund,
-            h25_names_have_one_spelling,
-            h26_a_taken_slot_is_no_conflict_of_the_key,
-            h28_a_forged_note_proves_nothing,
+            copies_of_a_request_get_the_same_answer,
+            a_payment_is_found_or_cancelled_by_its_key,
+            a_reused_key_is_a_conflict_on_every_path,
+            of_racing_bodies_under_one_key_one_pays,
+            the_first_response_that_arrives_may_be_a_replay,
+            a_rejection_says_that_it_uses_up_the_key,
+            racing_refunds_never_exceed_the_payment,
+            a_reversal_passes_through_an_empty_account,
+            a_repeated_sweep_is_a_replay_and_zero_is_nothing,
+            a_capture_covers_every_leg,
+            no_spelling_of_an_amount_pays_a_hundredfold,
+            only_an_account_with_a_rule_can_be_swept,
+            only_what_was_posted_can_be_reversed,
+            a_cancel_is_no_refund,
+            names_have_one_spelling,
+            a_taken_slot_is_no_conflict_of_the_key,
+            a_forged_note_proves_nothing,
             names_may_begin_with_a_sign,
             a_name_with_a_home_pays_once,
             names_with_a_home_hold_capture_and_refund,
@@ -46,21 +46,23 @@ fn payments_over_http_never_pay_twice() {
         ],
     );
     api.get("/v1/ledgers/EUR/trial-balance").is(200).has(json!({"balance": "0.00"}));
-    rig.settled();
-    rig.says(0, "cluster audit");
+    cluster.settled();
+    cluster.says(0, "cluster audit");
 }
 
-fn h1_copies_of_a_request_get_the_same_answer(_: &Rig, api: &Api) {
+fn copies_of_a_request_get_the_same_answer(_: &Rig, api: &Api) {
     api.open(&[("h1:a", "100.00"), ("h1:b", "0.00")]);
     let replies = api.race(9, |api, _| api.pay("h1", &one("h1:a", "h1:b", "20.00")).is(201));
-    assert!(replies.iter().all(|it| it.text == replies[0].text && it.header("location") == "/v1/transactions/h1"));
+    assert!(
+        replies.iter().all(|reply| reply.text == replies[0].text && reply.header("location") == "/v1/transactions/h1")
+    );
     // Other spellings of the same request.
     let body = r#"{ "transfers": [{"amount": "20.0", "code": 1, "to": "h1:b", "from": "h1:a", "ledger": "EUR"}], "metadata": {} }"#;
     api.with("Idempotency-Key", "\"h1\"").ask("POST", "/v1/transactions", body).replays(&replies[0]);
     assert_eq!(api.balance("h1:b"), "20.00");
 }
 
-fn h3_a_payment_is_found_or_cancelled_by_its_key(_: &Rig, api: &Api) {
+fn a_payment_is_found_or_cancelled_by_its_key(_: &Rig, api: &Api) {
     api.open(&[("h3:a", "1.00")]);
     let paid = api.pay("h3:paid", &one("h3:a", "bank", "1.00")).is(201);
     api.transaction("h3:paid").is(200).has(paid.json);
@@ -78,7 +80,7 @@ fn h3_a_payment_is_found_or_cancelled_by_its_key(_: &Rig, api: &Api) {
     assert_eq!(api.balance("h3:a"), "0.00");
 }
 
-fn h4_a_reused_key_is_a_conflict_on_every_path(_: &Rig, api: &Api) {
+fn a_reused_key_is_a_conflict_on_every_path(_: &Rig, api: &Api) {
     api.open(&[("h4:a", "10.00"), ("h4:b", "10.00")]);
     let legs = [leg("h4:a", "bank", "1.00"), leg("h4:b", "bank", "1.00")];
     let first = api.pay("h4", &json!({"transfers": legs})).is(201);
@@ -103,7 +105,7 @@ fn h4_a_reused_key_is_a_conflict_on_every_path(_: &Rig, api: &Api) {
     assert_has(&api.account("h4:a"), &json!({"balance": "9.00", "held": "1.00"}));
 }
 
-fn h5_of_racing_bodies_under_one_key_one_pays(_: &Rig, api: &Api) {
+fn of_racing_bodies_under_one_key_one_pays(_: &Rig, api: &Api) {
     let payers = ["h5:a", "h5:b", "h5:c", "h5:d", "h5:e", "h5:f"];
     api.open(&payers.map(|name| (name, "9.00")));
     api.open(&[("h5:to", "0.00")]);
@@ -117,7 +119,7 @@ fn h5_of_racing_bodies_under_one_key_one_pays(_: &Rig, api: &Api) {
     assert_eq!(api.balance("h5:to"), "5.00");
 }
 
-fn h6_the_first_response_that_arrives_may_be_a_replay(_: &Rig, api: &Api) {
+fn the_first_response_that_arrives_may_be_a_replay(_: &Rig, api: &Api) {
     api.open(&[("h6:a", "0.00")]);
     let body = one("bank", "h6:a", "1.00");
     let unread = api.with("Idempotency-Key", "h6").send("POST", "/v1/transactions", body.to_string());
@@ -127,7 +129,7 @@ fn h6_the_first_response_that_arrives_may_be_a_replay(_: &Rig, api: &Api) {
     api.get("/v1/openapi.json").says("Even your first response may be a replay");
 }
 
-fn h7_a_rejection_says_that_it_uses_up_the_key(_: &Rig, api: &Api) {
+fn a_rejection_says_that_it_uses_up_the_key(_: &Rig, api: &Api) {
     api.open(&[("h7:a", "5.00"), ("h7:b", "0.00")]);
     let body = json!({"transfers": [leg("h7:a", "bank", "1.00"), leg("h7:b", "bank", "1.00")]});
     let blame = json!({"id": "h7", "pointer": "#/transfers/1", "account": "h7:b"});
@@ -141,7 +143,7 @@ fn h7_a_rejection_says_that_it_uses_up_the_key(_: &Rig, api: &Api) {
     api.get(first.json["type"].as_str().unwrap()).is(200).says("Insufficient funds");
 }
 
-fn h8_racing_refunds_never_exceed_the_payment(_: &Rig, api: &Api) {
+fn racing_refunds_never_exceed_the_payment(_: &Rig, api: &Api) {
     api.open(&[("h8:a", "10.00"), ("h8:b", "100.00")]);
     api.pay("h8", &one("h8:a", "h8:b", "10.00")).is(201);
     let refund = |api: &Api, index| api.follow(&format!("h8:{index}"), "h8/reverse", json!({"amounts": ["4.00"]}));
@@ -161,7 +163,7 @@ fn h8_racing_refunds_never_exceed_the_payment(_: &Rig, api: &Api) {
     assert_eq!((payment.json["reversals"].as_array().unwrap().len(), api.balance("h8:a")), (3, json!("10.00")));
 }
 
-fn h9_a_reversal_passes_through_an_empty_account(_: &Rig, api: &Api) {
+fn a_reversal_passes_through_an_empty_account(_: &Rig, api: &Api) {
     api.open(&[("h9:a", "5.00"), ("h9:middle", "0.00"), ("h9:b", "0.00")]);
     api.pay("h9", &json!({"transfers": [leg("h9:a", "h9:middle", "5.00"), leg("h9:middle", "h9:b", "5.00")]})).is(201);
     let half = api.follow("h9:half", "h9/reverse", json!({"amounts": ["5.00", "0.00"]}));
@@ -170,7 +172,7 @@ fn h9_a_reversal_passes_through_an_empty_account(_: &Rig, api: &Api) {
     assert_eq!(api.balance("h9:a"), "5.00");
 }
 
-fn h10_a_repeated_sweep_is_a_replay_and_zero_is_nothing(_: &Rig, api: &Api) {
+fn a_repeated_sweep_is_a_replay_and_zero_is_nothing(_: &Rig, api: &Api) {
     api.open(&[("h10:a", "7.00"), ("h10:b", "0.00")]);
     api.pay("h10:zero", &one("h10:a", "h10:b", "0.00")).is(201).has(json!({"transfers": [{"amount": "0.00"}]}));
     let body = json!({"transfers": [leg("h10:a", "h10:b", "sweep"), leg("h10:a", "bank", "0.50")]});
@@ -181,7 +183,7 @@ fn h10_a_repeated_sweep_is_a_replay_and_zero_is_nothing(_: &Rig, api: &Api) {
     assert_eq!([api.balance("h10:a"), api.balance("h10:b")], ["3.00", "6.50"]);
 }
 
-fn h11_a_capture_covers_every_leg(_: &Rig, api: &Api) {
+fn a_capture_covers_every_leg(_: &Rig, api: &Api) {
     api.open(&[("h11:a", "20.00"), ("h11:b", "0.00"), ("h11:fees", "0.00")]);
     let legs = [leg("h11:a", "h11:b", "15.00"), leg("h11:a", "h11:fees", "1.00")];
     api.pay("h11", &json!({"hold": {"seconds": 600}, "transfers": legs})).is(201);
@@ -204,7 +206,7 @@ fn h11_a_capture_covers_every_leg(_: &Rig, api: &Api) {
     assert_eq!(api.list("/v1/ledgers/EUR/accounts/h11:a/holds", "", 9), [Value::Null; 0]);
 }
 
-fn h12_no_spelling_of_an_amount_pays_a_hundredfold(_: &Rig, api: &Api) {
+fn no_spelling_of_an_amount_pays_a_hundredfold(_: &Rig, api: &Api) {
     api.open(&[("h12", "0.00")]);
     api.put("/v1/ledgers/JPY/accounts/h12", json!({})).is(201);
     let pay = |ledger, amount: Value| {
@@ -222,7 +224,7 @@ fn h12_no_spelling_of_an_amount_pays_a_hundredfold(_: &Rig, api: &Api) {
     assert_eq!(api.balance("h12"), "0.00");
 }
 
-fn h22_only_an_account_with_a_rule_can_be_swept(_: &Rig, api: &Api) {
+fn only_an_account_with_a_rule_can_be_swept(_: &Rig, api: &Api) {
     api.open(&[("h22:a", "100.00"), ("h22:b", "0.00")]);
     api.pay("h22", &one("bank", "h22:b", "sweep")).fails(400, "invalid_amount");
     // A rejection stays the answer, although the account now exists without a rule.
@@ -234,7 +236,7 @@ fn h22_only_an_account_with_a_rule_can_be_swept(_: &Rig, api: &Api) {
     assert_eq!([api.balance("h22:a"), api.balance("h22:b")], ["0.00", "100.00"]);
 }
 
-fn h23_only_what_was_posted_can_be_reversed(_: &Rig, api: &Api) {
+fn only_what_was_posted_can_be_reversed(_: &Rig, api: &Api) {
     api.open(&[("h23:a", "10.00"), ("h23:b", "50.00")]);
     api.pay("h23", &json!({"hold": {"expires": false}, "transfers": [leg("h23:a", "h23:b", "10.00")]})).is(201);
     api.follow("h23:capture", "h23/capture", json!({"full": true})).is(201);
@@ -245,7 +247,7 @@ fn h23_only_what_was_posted_can_be_reversed(_: &Rig, api: &Api) {
     assert_eq!(api.balance("h23:a"), "10.00");
 }
 
-fn h24_a_cancel_is_no_refund(_: &Rig, api: &Api) {
+fn a_cancel_is_no_refund(_: &Rig, api: &Api) {
     api.open(&[("h24:a", "0.00")]);
     api.pay("h24", &one("bank", "h24:a", "1.00")).is(201);
     api.cancel("h24").fails(409, "already_committed").says("nothing was undone");
@@ -254,7 +256,7 @@ fn h24_a_cancel_is_no_refund(_: &Rig, api: &Api) {
     assert_eq!(api.balance("h24:a"), "1.00");
 }
 
-fn h25_names_have_one_spelling(_: &Rig, api: &Api) {
+fn names_have_one_spelling(_: &Rig, api: &Api) {
     api.open(&[("007", "1.00"), ("7", "2.00")]);
     assert_eq!([api.balance("007"), api.balance("7")], ["1.00", "2.00"]);
     api.get("/v1/ledgers/EUR/accounts/~7").fails(404, "no_such_account");
@@ -272,7 +274,7 @@ fn h25_names_have_one_spelling(_: &Rig, api: &Api) {
     api.pay("h25", &one("bank", "7", "1.00")).is(201);
 }
 
-fn h26_a_taken_slot_is_no_conflict_of_the_key(_: &Rig, api: &Api) {
+fn a_taken_slot_is_no_conflict_of_the_key(_: &Rig, api: &Api) {
     api.open(&[("h26:a", "0.00")]);
     api.pay("h26", &one("bank", "h26:a", "6.00")).is(201);
     // All begin with the first slot.
@@ -280,12 +282,12 @@ fn h26_a_taken_slot_is_no_conflict_of_the_key(_: &Rig, api: &Api) {
     assert_eq!(api.balance("h26:a"), "0.00");
 }
 
-fn h28_a_forged_note_proves_nothing(rig: &Rig, api: &Api) {
+fn a_forged_note_proves_nothing(cluster: &Rig, api: &Api) {
     api.open(&[("h28:bob", "0.00"), ("h28:thief", "0.00")]);
     let body = one("bank", "h28:bob", "5.00");
     api.pay("h28:model", &body).is(201);
     let [model, forged] = ["h28:model", "h28:forged"].map(|name| name.parse::<TxnName>().unwrap());
-    let found = rig.block_on(rig.client.records(&[model.txn(&rig.client.map().map)], None)).unwrap();
+    let found = cluster.block_on(cluster.client.records(&[model.txn(&cluster.client.map().map)], None)).unwrap();
     let [RecordReply::Found(record, _)] = &found[..] else { panic!("{found:?}") };
 
     // The note has the digest and the account names of the honest request.
@@ -293,7 +295,7 @@ fn h28_a_forged_note_proves_nothing(rig: &Rig, api: &Api) {
     let theft = Transfer { debit, credit, amount: 500, ledger: 978, code: 1, ..Transfer::default() };
     let transaction = Transaction { operations: vec![Operation::Transfer(theft)], ..Transaction::default() };
     let transaction = transaction.named(Naming { name: forged, ledgers: vec![978], note: record.note.clone() });
-    assert_eq!(rig.block_on(rig.client.transact(&transaction, None)).status, Status::Committed);
+    assert_eq!(cluster.block_on(cluster.client.transact(&transaction, None)).status, Status::Committed);
 
     api.pay("h28:forged", &body).fails(422, "idempotency_conflict");
     api.transaction("h28:forged")
@@ -302,7 +304,7 @@ fn h28_a_forged_note_proves_nothing(rig: &Rig, api: &Api) {
 }
 
 /// One in 32 keys in URL-safe base64 begins with a sign.
-fn names_may_begin_with_a_sign(rig: &Rig, api: &Api) {
+fn names_may_begin_with_a_sign(cluster: &Rig, api: &Api) {
     api.open(&[("-Xa", "9.00"), ("_Xb", "9.00")]);
     let body = one("-Xa", "_Xb", "1.00");
     for key in ["-Zq3_w", "_Zq3-w", "--Zq3", "-h7@978:-Xa"] {
@@ -310,10 +312,10 @@ fn names_may_begin_with_a_sign(rig: &Rig, api: &Api) {
         api.get(first.header("location")).is(200).has(json!({"id": key}));
         api.pay(key, &body).replays(&first);
         let pay = format!("pay --output json --timeout 30s --ledger EUR --name {key} -- -Xa _Xb 1.00");
-        let paid = rig.cli(&pay.split(' ').collect::<Vec<_>>());
+        let paid = cluster.cli(&pay.split(' ').collect::<Vec<_>>());
         assert!(paid.status.success() && String::from_utf8_lossy(&paid.stdout).contains("\"replayed\""), "{paid:?}");
-        rig.expect(0, &format!("txn show {key}"), "committed");
-        rig.says(0, &format!("txn reverse {key} 0.25 --name -r{key}"));
+        cluster.expect(0, &format!("txn show {key}"), "committed");
+        cluster.says(0, &format!("txn reverse {key} 0.25 --name -r{key}"));
     }
     api.follow("_back", "-Zq3_w/reverse", json!({"amounts": ["0.75"]})).is(201).has(json!({"reverses": "-Zq3_w"}));
     assert_eq!(api.balance("-Xa"), "6.75");

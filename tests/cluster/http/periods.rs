@@ -21,7 +21,7 @@ fn before(day: &str) -> Value {
 
 #[test]
 fn a_closed_period_rejects_late_bookings_and_its_report_is_final() {
-    let (rig, api) = start("http-periods", &[1]);
+    let (cluster, api) = start("http-periods", &[1]);
     api.put("/v1/ledgers/EUR/accounts/alice", json!({})).is(201);
     api.pay("september", &booking("09-30", "100.00")).is(201);
     let october = api.pay("october", &booking("10-31", "20.00")).is(201);
@@ -29,7 +29,7 @@ fn a_closed_period_rejects_late_bookings_and_its_report_is_final() {
     let statement = || api.get(&format!("/v1/ledgers/EUR/accounts/alice/entries?{OCTOBER}")).is(200);
     assert_eq!(api.get(CLOSING).is(200).json, json!({}));
 
-    let [finance, till, tenant] = rig
+    let [finance, till, tenant] = cluster
         .tokens([
             "finance --role manager --ledgers 978 --keys own --names finance",
             "till --role importer",

@@ -21,7 +21,7 @@ fn chart() -> Value {
 
 #[test]
 fn a_month_end_is_one_request() {
-    let (rig, api) = start("http-reports", &[1]);
+    let (cluster, api) = start("http-reports", &[1]);
     for (name, code) in [("customer:b", 1), ("customer:a", 2), ("customer:idle", 1), ("fees", 2), ("~100001", 3)] {
         api.put(&format!("/v1/ledgers/EUR/accounts/{name}"), json!({"code": code})).is(201);
     }
@@ -39,19 +39,19 @@ fn a_month_end_is_one_request() {
     api.get("/v1/ledgers/EUR/report").fails(404, "no_such_chart").says("by name");
     api.put(CHART, chart()).is(200);
     run(
-        &rig,
+        &cluster,
         &api,
         checks![
             a_report_has_the_signs_of_its_chart,
             a_wrong_chart_or_question_gets_a_clear_error,
-            r20_rights_to_the_ledger_alone_govern_its_chart,
+            rights_to_the_ledger_alone_govern_its_chart,
             accounts_are_sorted_by_name,
             only_the_command_has_more_than_10_000_lines,
         ],
     );
 }
 
-fn a_report_has_the_signs_of_its_chart(rig: &Rig, api: &Api) {
+fn a_report_has_the_signs_of_its_chart(cluster: &Rig, api: &Api) {
     let report = |query: &str| {
         let target = format!("/v1/ledgers/EUR/report?{OCTOBER}&{query}");
         let reply = api.get(&target).is(200);
@@ -91,20 +91,20 @@ fn a_report_has_the_signs_of_its_chart(rig: &Rig, api: &Api) {
         ("ledger chart EUR".to_owned(), "chart".to_owned()),
         ("ledger closing EUR".to_owned(), "closing".to_owned()),
     ] {
-        let said = rig.says(0, &format!("{command} --output json"));
-        let printed: Value = serde_json::from_str(said.lines().next().unwrap()).unwrap();
+        let output = cluster.says(0, &format!("{command} --output json"));
+        let printed: Value = serde_json::from_str(output.lines().next().unwrap()).unwrap();
         assert_eq!(printed, api.get(&format!("/v1/ledgers/EUR/{path}")).is(200).json, "{command}");
     }
-    rig.expect(0, line, "imported later");
-    rig.expect(0, &format!("{line} --effective"), "--by name --line unassigned");
+    cluster.expect(0, line, "imported later");
+    cluster.expect(0, &format!("{line} --effective"), "--by name --line unassigned");
     let rows = "\nCash,asset,100.00,800.05,0.00,800.05,900.05\n'=Deposits,liability,";
-    rig.expect(0, &format!("{line} --effective --as csv"), rows);
-    assert!(!rig.says(0, "ledger report --ledger EUR --until 2020-01-01").contains("hint"));
-    rig.expect(0, "account statement fees --ledger EUR --until 2020-11-01", "imported later");
-    rig.expect(2, "ledger report --ledger JPY", "drachma ledger chart");
+    cluster.expect(0, &format!("{line} --effective --as csv"), rows);
+    assert!(!cluster.says(0, "ledger report --ledger EUR --until 2020-01-01").contains("hint"));
+    cluster.expect(0, "account statement fees --ledger EUR --until 2020-11-01", "imported later");
+    cluster.expect(2, "ledger report --ledger JPY", "drachma ledger chart");
 }
 
-fn a_wrong_chart_or_question_gets_a_clear_error(rig: &Rig, api: &Api) {
+fn a_wrong_chart_or_question_gets_a_clear_error(cluster: &Rig, api: &Api) {
     let line = |label: &str, pattern: &str| json!({"label": label, "type": "asset", "match": pattern});
     for (lines, pointer) in [
         (vec![], "#/lines"),
@@ -116,10 +116,10 @@ fn a_wrong_chart_or_question_gets_a_clear_error(rig: &Rig, api: &Api) {
     ] {
         api.put(CHART, json!({"lines": lines})).fails(400, "invalid_request").has(json!({"pointer": pointer}));
     }
-    rig.scratch.file("chart.json", &json!({"lines": [line("A", "*"), line("B", "b")]}).to_string());
-    rig.expect(2, "ledger chart EUR --set chart.json", "chart.json: /lines/1/match: `B` would stay empty");
-    rig.expect(0, "ledger chart EUR", "customer:*");
-    rig.expect(2, "ledger report --ledger EUR --line fees", "`Cash`, `=Deposits`, `Fees`, `unassigned`");
+    cluster.scratch.file("chart.json", &json!({"lines": [line("A", "*"), line("B", "b")]}).to_string());
+    cluster.expect(2, "ledger chart EUR --set chart.json", "chart.json: /lines/1/match: `B` would stay empty");
+    cluster.expect(0, "ledger chart EUR", "customer:*");
+    cluster.expect(2, "ledger report --ledger EUR --line fees", "`Cash`, `=Deposits`, `Fees`, `unassigned`");
     api.put("/v1/ledgers/USD/chart", chart()).fails(404, "no_such_ledger");
     let backwards = "since=2021-01-01T00:00:00Z&until=2020-01-01T00:00:00Z";
     for query in ["depth=0", "by=code&depth=1", "match=a+b", "line=Nothing", "balances=no", backwards] {
@@ -127,8 +127,8 @@ fn a_wrong_chart_or_question_gets_a_clear_error(rig: &Rig, api: &Api) {
     }
 }
 
-fn r20_rights_to_the_ledger_alone_govern_its_chart(rig: &Rig, api: &Api) {
-    let [finance, till, tenant] = rig
+fn rights_to_the_ledger_alone_govern_its_chart(cluster: &Rig, api: &Api) {
+    let [finance, till, tenant] = cluster
         .tokens([
             "finance --role manager --ledgers 978 --keys own --names finance",
             "till --role poster",
@@ -150,21 +150,21 @@ fn r20_rights_to_the_ledger_alone_govern_its_chart(rig: &Rig, api: &Api) {
     let read = json!({"keys": [{"key": key, "hex": true}]});
     tenant.post("/v1/reads", read.clone()).fails(403, "denied");
     till.post("/v1/reads", read).is(200);
-    assert!(!rig.says(0, "changes --keys=").contains("key_set"));
+    assert!(!cluster.says(0, "changes --keys=").contains("key_set"));
 }
 
-fn accounts_are_sorted_by_name(rig: &Rig, api: &Api) {
+fn accounts_are_sorted_by_name(cluster: &Rig, api: &Api) {
     let names = |query: &str| {
-        Value::from_iter(api.list("/v1/ledgers/EUR/accounts", query, 2).iter().map(|account| account["name"].clone()))
+        api.list("/v1/ledgers/EUR/accounts", query, 2).iter().map(|account| account["name"].clone()).collect::<Value>()
     };
     assert_eq!(names("order=name"), json!(["bank", "customer:a", "customer:b", "customer:idle", "fees"]));
     assert_eq!(names("match=customer:*"), json!(["customer:a", "customer:b", "customer:idle"]));
     assert_eq!(names("order=name&code=2"), json!(["customer:a", "fees"]));
-    let said = rig.says(0, "account list --ledger EUR --match *:b");
-    assert!(said.contains("220.00") && !said.contains("customer:a"), "{said}");
+    let output = cluster.says(0, "account list --ledger EUR --match *:b");
+    assert!(output.contains("220.00") && !output.contains("customer:a"), "{output}");
 }
 
-fn only_the_command_has_more_than_10_000_lines(rig: &Rig, api: &Api) {
+fn only_the_command_has_more_than_10_000_lines(cluster: &Rig, api: &Api) {
     for part in 0..100 {
         let names: Vec<_> = (0..100).map(|index| format!("many:{part}:{index}")).collect();
         let create: Vec<_> =
@@ -177,7 +177,10 @@ fn only_the_command_has_more_than_10_000_lines(rig: &Rig, api: &Api) {
         .is(200)
         .has(json!({"totals": {"all": {"closing": "10000"}}}));
     api.get("/v1/ledgers/JPY/report?by=name").fails(400, "too_many_lines");
-    let said = rig.says(0, "ledger report --ledger JPY --by name --as csv");
-    assert!(said.contains("\nbank,,0,10000,0,-10000,-10000\n"));
-    assert_eq!(said.lines().filter(|line| line.starts_with("many:") && line.ends_with(",,0,0,1,1,1")).count(), 10_000);
+    let output = cluster.says(0, "ledger report --ledger JPY --by name --as csv");
+    assert!(output.contains("\nbank,,0,10000,0,-10000,-10000\n"));
+    assert_eq!(
+        output.lines().filter(|line| line.starts_with("many:") && line.ends_with(",,0,0,1,1,1")).count(),
+        10_000
+    );
 }

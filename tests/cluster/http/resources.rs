@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::api::{Api, assert_has, leg, one};
 use super::lists::{
-    continues_across, r4_a_reference_alone_only_finds_money, r29_a_tenant_lists_only_its_own,
+    a_reference_alone_only_finds_money, a_tenant_lists_only_its_own, continues_across,
     support_finds_a_payment_by_what_it_knows,
 };
 use super::{checks, run, start};
@@ -17,17 +17,17 @@ use crate::support::{Rig, skip, text};
 
 #[test]
 fn the_resources_show_what_was_paid() {
-    let (rig, api) = start("http-resources", &[1]);
+    let (cluster, api) = start("http-resources", &[1]);
     run(
-        &rig,
+        &cluster,
         &api,
         checks![
             ledgers_and_accounts_are_created_once,
             a_statement_has_opening_running_and_closing_balances,
             a_search_finds_each_transaction_once,
             support_finds_a_payment_by_what_it_knows,
-            r4_a_reference_alone_only_finds_money,
-            r29_a_tenant_lists_only_its_own,
+            a_reference_alone_only_finds_money,
+            a_tenant_lists_only_its_own,
             a_batch_has_a_result_for_each_transaction,
             keys_change_with_money_and_are_read_with_it,
             a_hold_is_raised_and_released,
@@ -83,7 +83,7 @@ fn ledgers_and_accounts_are_created_once(_: &Rig, api: &Api) {
     pay("gold:3", "b", "c").is(201);
 }
 
-fn a_statement_has_opening_running_and_closing_balances(rig: &Rig, api: &Api) {
+fn a_statement_has_opening_running_and_closing_balances(cluster: &Rig, api: &Api) {
     api.open(&[("s:a", "10.00"), ("s:b", "0.00")]);
     let at = |reply: super::api::Reply| reply.is(201).json["at"].as_str().unwrap().to_owned();
     let legs = [leg("s:a", "s:b", "14.00"), leg("bank", "s:a", "5.00")];
@@ -120,7 +120,7 @@ fn a_statement_has_opening_running_and_closing_balances(rig: &Rig, api: &Api) {
     let id = AccountId(api.account("s:a")["number"].as_str().unwrap().parse().unwrap());
     let bad = Cursor::new(&[0xc1]).unwrap();
     let dates = (None::<u64>, None::<u64>);
-    let walk = (rig.client.map().map.epoch, (1u16, 0u8), Some(bad.clone()));
+    let walk = (cluster.client.map().map.epoch, (1u16, 0u8), Some(bad.clone()));
     for (path, forged) in [
         (path, books::Cursor::new(Of::Statement, &(id, dates, (false, false, false)), &bad)),
         ("/v1/ledgers/EUR/accounts/s:a/holds", books::Cursor::new(Of::Holds, &id, &bad)),
@@ -215,26 +215,29 @@ fn a_hold_is_raised_and_released(_: &Rig, api: &Api) {
     assert_has(&api.account("r:a"), &json!({"held": "0.00", "balance": "10.00"}));
 }
 
-fn the_commands_of_the_guide_work(rig: &Rig, api: &Api) {
+fn the_commands_of_the_guide_work(cluster: &Rig, api: &Api) {
     if Command::new("curl").arg("--version").output().is_err() {
         return skip("there is no curl");
     }
-    let blocks = include_str!("../../../docs/guides/http.md").split("```sh\n").skip(1);
+    let guide = include_str!("../../../docs/guides/http.md");
+    // `clients/tests/test_pages.py` runs the later sections.
+    let (walkthrough, _) = guide.split_once("\n## Test an application\n").unwrap();
+    let blocks = walkthrough.split("```sh\n").skip(1);
     let script: String = blocks.map(|block| block.split("```").next().unwrap()).collect();
-    let script = script.replace("http://127.0.0.1:7100", &rig.http(rig.nodes()[0]));
+    let script = script.replace("http://127.0.0.1:7100", &cluster.http(cluster.nodes()[0]));
     let script = script.replace("curl -s", "curl -sS --fail --retry 30");
-    let output = Command::new("bash").args(["-ec", &script]).current_dir(&rig.scratch.0).output().unwrap();
+    let output = Command::new("bash").args(["-ec", &script]).current_dir(&cluster.scratch.0).output().unwrap();
     assert!(output.status.success() && text(&output.stdout).contains(r#""balance":"79.80""#), "{output:?}");
     assert_eq!([api.balance("customer:alice"), api.balance("seller:bob")], ["42.80", "30.00"]);
 }
 
-fn a_move_voids_the_cursors_of_lists_over_groups(rig: &Rig, api: &Api) {
+fn a_move_voids_the_cursors_of_lists_over_groups(cluster: &Rig, api: &Api) {
     let path = "/v1/ledgers/EUR/accounts";
     let before = api.transaction("s:1").is(200);
     let accounts = api.list(path, "", 100);
     let page = api.get(&format!("{path}?limit=1")).json;
-    let shards = rig.client.map().map.owners.len();
-    continues_across(api, || drop(rig.says(0, &format!("shard move s0-s{} g2", shards - 1))));
+    let shards = cluster.client.map().map.owners.len();
+    continues_across(api, || drop(cluster.says(0, &format!("shard move s0-s{} g2", shards - 1))));
     api.get(&format!("{path}?cursor={}", page["next"].as_str().unwrap())).fails(410, "cursor_expired");
     assert_eq!(column(&api.list(path, "", 100), "name"), column(&accounts, "name"));
     api.transaction("s:1").is(200).has(json!({"at": before.json["at"], "transfers": before.json["transfers"]}));

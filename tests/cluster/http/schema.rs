@@ -1,4 +1,5 @@
-//! Validates responses against the OpenAPI document. A keyword that it does not know is an error, so that none goes unchecked.
+//! Validates responses against the OpenAPI document. A keyword that it does not know is an error, so that none goes
+//! unchecked.
 
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
@@ -23,19 +24,19 @@ fn ends(pattern: &Hir, text: &str, mut starts: BTreeSet<usize>) -> BTreeSet<usiz
         HirKind::Empty => starts,
         HirKind::Look(Look::Start) => starts.into_iter().filter(|at| *at == 0).collect(),
         HirKind::Look(Look::End) => starts.into_iter().filter(|at| *at == text.len()).collect(),
-        HirKind::Literal(it) => step(&|rest| rest.as_bytes().starts_with(&it.0).then_some(it.0.len())),
+        HirKind::Literal(literal) => step(&|rest| rest.as_bytes().starts_with(&literal.0).then_some(literal.0.len())),
         HirKind::Class(Class::Unicode(class)) => step(&|rest| {
             let is_in = |letter: &char| class.iter().any(|range| (range.start()..=range.end()).contains(letter));
             rest.chars().next().filter(is_in).map(char::len_utf8)
         }),
-        HirKind::Capture(it) => ends(&it.sub, text, starts),
-        HirKind::Concat(all) => all.iter().fold(starts, |starts, it| ends(it, text, starts)),
-        HirKind::Alternation(all) => all.iter().flat_map(|it| ends(it, text, starts.clone())).collect(),
-        HirKind::Repetition(it) => {
+        HirKind::Capture(capture) => ends(&capture.sub, text, starts),
+        HirKind::Concat(all) => all.iter().fold(starts, |starts, part| ends(part, text, starts)),
+        HirKind::Alternation(all) => all.iter().flat_map(|branch| ends(branch, text, starts.clone())).collect(),
+        HirKind::Repetition(repetition) => {
             let mut all = BTreeSet::new();
-            for count in 0..=it.max.unwrap_or(text.len() as u32) {
-                all.extend(starts.iter().filter(|_| count >= it.min));
-                starts = ends(&it.sub, text, starts);
+            for count in 0..=repetition.max.unwrap_or(text.len() as u32) {
+                all.extend(starts.iter().filter(|_| count >= repetition.min));
+                starts = ends(&repetition.sub, text, starts);
             }
             all
         }
@@ -71,7 +72,8 @@ fn validate(schema: &Value, value: &Value, place: &str, breaks: &mut Vec<String>
     let members = || value.as_object().into_iter().flatten();
     let text = value.as_str();
     let items = value.as_array();
-    let size = text.map(|it| it.chars().count()).or(items.map(Vec::len)).map(|it| it as f64).or(value.as_f64());
+    let size =
+        text.map(|text| text.chars().count()).or(items.map(Vec::len)).map(|count| count as f64).or(value.as_f64());
     for (keyword, rule) in schema.as_object().unwrap() {
         let holds = match (keyword.as_str(), rule.as_str()) {
             ("description" | "example" | "deprecated" | "properties" | "additionalProperties" | "items", _) => true,
@@ -79,11 +81,11 @@ fn validate(schema: &Value, value: &Value, place: &str, breaks: &mut Vec<String>
             ("enum", _) => rule.as_array().unwrap().contains(value),
             ("pattern", Some(pattern)) => text.is_none_or(|text| matches(pattern, text)),
             ("format", Some("date-time")) => text.is_none_or(is_date),
-            ("format", Some("int32")) => value.as_u64().is_none_or(|it| i32::try_from(it).is_ok()),
+            ("format", Some("int32")) => value.as_u64().is_none_or(|number| i32::try_from(number).is_ok()),
             ("format", Some("int64")) => !value.is_number() || value.is_i64(),
             ("minimum" | "minLength" | "minItems", _) => size.is_none() || size >= rule.as_f64(),
             ("maximum" | "maxLength" | "maxItems", _) => size <= rule.as_f64(),
-            ("required", _) => rule.as_array().unwrap().iter().all(|it| value.get(it.as_str().unwrap()).is_some()),
+            ("required", _) => rule.as_array().unwrap().iter().all(|name| value.get(name.as_str().unwrap()).is_some()),
             ("propertyNames", _) => {
                 for (name, _) in members() {
                     validate(rule, &name.as_str().into(), place, breaks);
@@ -99,7 +101,8 @@ fn validate(schema: &Value, value: &Value, place: &str, breaks: &mut Vec<String>
     }
     // Clients must ignore unknown members, but this build knows all of its own.
     for (name, member) in members() {
-        match schema["properties"].get(name).or(schema.get("additionalProperties")).filter(|it| it.is_object()) {
+        match schema["properties"].get(name).or(schema.get("additionalProperties")).filter(|schema| schema.is_object())
+        {
             Some(schema) => validate(schema, member, &format!("{place}/{name}"), breaks),
             None => breaks.push(format!("{place}: `{name}` is not documented")),
         }

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::api::{Api, Reply, assert_has, count, leg, one};
 use crate::support::Rig;
 
-pub(super) fn a_caller_writes_out_what_takes_everything(rig: &Rig, api: &Api) {
+pub(super) fn a_caller_writes_out_what_takes_everything(cluster: &Rig, api: &Api) {
     // No preference brings the short forms back.
     let callers = [api.clone(), api.with("prefer", "handling=strict"), api.with("prefer", "handling=lenient")];
     api.open(&[("x:a", "9.00"), ("x:b", "0.00")]);
@@ -49,15 +49,15 @@ pub(super) fn a_caller_writes_out_what_takes_everything(rig: &Rig, api: &Api) {
     refusal.has(json!({"pointer": "#/transactions/1/transfers/0/amount"})).says("sweep");
     api.transaction("x:2").is(404);
 
-    rig.says(2, "pay x:b x:a all --ledger EUR --name x:3");
-    rig.says(2, "pay x:b x:a --ledger EUR --name x:3");
-    rig.expect(0, "pay x:b x:a --sweep --ledger EUR --name x:3", "9.00");
-    rig.says(2, "txn reverse x:3 --name x:4");
-    rig.expect(0, "txn reverse x:3 --full --name x:4", "9.00");
-    rig.says(2, "transfer 1 2 --sweep");
+    cluster.says(2, "pay x:b x:a all --ledger EUR --name x:3");
+    cluster.says(2, "pay x:b x:a --ledger EUR --name x:3");
+    cluster.expect(0, "pay x:b x:a --sweep --ledger EUR --name x:3", "9.00");
+    cluster.says(2, "txn reverse x:3 --name x:4");
+    cluster.expect(0, "txn reverse x:3 --full --name x:4", "9.00");
+    cluster.says(2, "transfer 1 2 --sweep");
 }
 
-pub(super) fn a_caller_cannot_misdate(rig: &Rig, api: &Api) {
+pub(super) fn a_caller_cannot_misdate(cluster: &Rig, api: &Api) {
     api.open(&[("y:a", "0.00")]);
     let dated = |at| json!({"transfers": [leg("bank", "y:a", "5.00")], "effective_at": at});
     let refund = |at| json!({"amounts": ["1.00"], "effective_at": at});
@@ -66,7 +66,7 @@ pub(super) fn a_caller_cannot_misdate(rig: &Rig, api: &Api) {
     let typo = dated("2925-03-01T00:00:00Z");
     refused(api.pay("y:typo", &typo));
     let command = "pay bank y:a 5.00 --ledger EUR --effective-at 2925-03-01 --name y:typo";
-    rig.expect(2, command, "a year ahead");
+    cluster.expect(2, command, "a year ahead");
 
     // A caller whose clock is wrong sends it all the same. Its retries must learn that it has paid.
     let date = Date(date::parse("2925-03-01").unwrap());
@@ -75,9 +75,9 @@ pub(super) fn a_caller_cannot_misdate(rig: &Rig, api: &Api) {
     let mut payer = Payer::new(&"y:typo".parse().unwrap(), Cow::Owned(payment), date).unwrap();
     payer.on_answer(Ok(Answer::Ledger(Ledger { name: "EUR".parse().ok(), number: 978, scale: 2 })));
     let Question::Transact(transaction) = payer.question() else { panic!("a payment only needs its ledger") };
-    assert_eq!(rig.block_on(rig.client.transact(transaction, None)).status, Status::Committed);
+    assert_eq!(cluster.block_on(cluster.client.transact(transaction, None)).status, Status::Committed);
     assert_eq!(api.pay("y:typo", &typo).is(201).header("idempotent-replayed"), "true");
-    rig.expect(0, command, "replayed");
+    cluster.expect(0, command, "replayed");
     assert_eq!(api.balance("y:a"), "5.00");
 
     api.pay("y", &dated("2020-03-01T00:00:00Z")).is(201);
@@ -94,7 +94,7 @@ fn only_hold(ledger: &str, from: &str) -> Value {
     })
 }
 
-pub(super) fn held_is_what_leaves_an_account_under_every_rule(rig: &Rig, api: &Api) {
+pub(super) fn held_is_what_leaves_an_account_under_every_rule(cluster: &Rig, api: &Api) {
     for (name, rule, from, to) in [
         ("z:loan", "no_credit_balance", "z:loan", "bank"),
         ("z:wallet", "no_overdraft", "bank", "z:wallet"),
@@ -111,15 +111,15 @@ pub(super) fn held_is_what_leaves_an_account_under_every_rule(rig: &Rig, api: &A
 
         let amounts = json!({"held": "7", "incoming": "3"});
         api.get(&path).has(amounts.clone());
-        let listed = api.list("/v1/ledgers/JPY/accounts", "", 100).into_iter().find(|it| it["name"] == name);
+        let listed = api.list("/v1/ledgers/JPY/accounts", "", 100).into_iter().find(|account| account["name"] == name);
         assert_has(&listed.unwrap(), &amounts);
-        let shown = rig.says(0, &format!("account show {name} --ledger JPY --output json"));
+        let shown = cluster.says(0, &format!("account show {name} --ledger JPY --output json"));
         assert!(shown.contains(r#""held":"7","incoming":"3""#), "{shown}");
         for (status, most) in [(1, "6"), (0, "7")] {
             let condition = json!({"ledger": "JPY", "account": name, "at_most": most, "of": "held"});
             let body = json!({"conditions": [condition], "transfers": yen("bank", name, "0")});
-            rig.scratch.file("held.json", &body.to_string());
-            rig.says(status, &format!("txn run held.json --run-id {name}:at-most-{most}"));
+            cluster.scratch.file("held.json", &body.to_string());
+            cluster.says(status, &format!("txn run held.json --run-id {name}:at-most-{most}"));
         }
     }
 }

@@ -1,6 +1,6 @@
-//! No committed row stops a reader, on real processes. A [hostile client](hostile) continues the misleading rows of an old
-//! backup. Then every reader runs. The simulator and the fuzzer `history` check the same
-//! with far more histories, but cannot run commands or the HTTP API.
+//! No committed row stops a reader, on real processes. A [hostile client](hostile) continues the misleading rows of an
+//! old backup. Then every reader runs. The simulator and the fuzzer `history` check the same with far more histories,
+//! but cannot run commands or the HTTP API.
 
 use std::collections::VecDeque;
 
@@ -18,33 +18,33 @@ use crate::support::{PATIENCE, Rig, configuration, content, text};
 const TURNS: usize = 60;
 
 /// Returns the names that have got outcomes. The ledger must let no excess in.
-fn play(rig: &Rig, hostile: &mut Hostile<'_>) -> Vec<TxnName> {
+fn play(cluster: &Rig, hostile: &mut Hostile<'_>) -> Vec<TxnName> {
     let mut requests = VecDeque::from([hostile.opening()]);
     let mut names = Vec::new();
     for _ in 0..TURNS {
         requests.extend(hostile.draw());
     }
-    let client = &rig.client;
-    let map = rig.cluster.settings().shard_map();
+    let client = &cluster.client;
+    let map = cluster.cluster.settings().shard_map();
     let wait = Some(PATIENCE);
     while let Some(request) = requests.pop_front() {
         let (status, excess) = match &request {
-            Request::Honest(it) | Request::Transaction(it) => {
-                let done = rig.block_on(client.transact(it, wait));
-                names.extend(done.decision.and(it.name()).cloned());
+            Request::Honest(transaction) | Request::Transaction(transaction) => {
+                let done = cluster.block_on(client.transact(transaction, wait));
+                names.extend(done.decision.and(transaction.name()).cloned());
                 if done.status == Status::Committed {
-                    let sequel = hostile.sequel(&it.operations, done.decision.map(|it| it.at));
-                    for it in sequel.into_iter().rev() {
-                        requests.push_front(it);
+                    let follow_ups = hostile.sequel(&transaction.operations, done.decision.map(|decision| decision.at));
+                    for follow_up in follow_ups.into_iter().rev() {
+                        requests.push_front(follow_up);
                     }
                 }
-                (done.status, hostile::excess(it.txn(&map), &it.operations))
+                (done.status, hostile::excess(transaction.txn(&map), &transaction.operations))
             }
-            Request::Transfer(it) => {
-                let excess = hostile::excess(it.into(), &[Operation::Transfer(*it)]);
-                (rig.block_on(client.transfer(*it, wait)).status, excess)
+            Request::Transfer(transfer) => {
+                let excess = hostile::excess(transfer.into(), &[Operation::Transfer(*transfer)]);
+                (cluster.block_on(client.transfer(*transfer, wait)).status, excess)
             }
-            Request::Cancel(txn) => (rig.block_on(client.settle(*txn, wait)).status, None),
+            Request::Cancel(txn) => (cluster.block_on(client.settle(*txn, wait)).status, None),
         };
         let is_right = match status {
             Status::Committed => excess.is_none(),
@@ -121,7 +121,7 @@ fn assert_documents(lines: &str) {
     }
 }
 
-fn read_with_commands(rig: &Rig) {
+fn read_with_commands(cluster: &Rig) {
     let ledger = hostile::definition().name;
     let statements = hostile::accounts().map(|(_, name)| format!("account statement {name} --ledger {ledger}"));
     let holds = format!("account holds --ledger {ledger}");
@@ -140,13 +140,13 @@ fn read_with_commands(rig: &Rig) {
         &sums[0],
         &sums[1],
     ]) {
-        let output = rig.cli(&line.split(' ').chain(["--timeout", "30s", "--output", "json"]).collect::<Vec<_>>());
+        let output = cluster.cli(&line.split(' ').chain(["--timeout", "30s", "--output", "json"]).collect::<Vec<_>>());
         assert!(output.status.success(), "{line}: {output:?}");
         assert_documents(&text(&output.stdout));
     }
-    let files = content(&rig.scratch.0.join("live"));
-    for (_, it) in files.iter().filter(|(path, _)| path.extension().unwrap() == "jsonl") {
-        assert_documents(&text(it));
+    let files = content(&cluster.scratch.0.join("live"));
+    for (_, contents) in files.iter().filter(|(path, _)| path.extension().unwrap() == "jsonl") {
+        assert_documents(&text(contents));
     }
 }
 
@@ -154,23 +154,23 @@ fn read_with_commands(rig: &Rig) {
 fn every_reader_copes_with_what_a_hostile_client_has_committed() {
     let backups = Release::old_backup("misleading-rows").unpack(BACKUPS);
     let shape = configuration(1, &[&[1], &[1]]);
-    let mut rig = restore(&backups.path("backup"), &shape);
-    let map = rig.cluster.settings().shard_map();
-    let mut rng = rig.rng.fork();
+    let mut cluster = restore(&backups.path("backup"), &shape);
+    let map = cluster.cluster.settings().shard_map();
+    let mut rng = cluster.rng.fork();
     let mut below = |bound| rng.below(bound);
     let mut hostile = Hostile::new(&map, 1 << 64, &mut below);
-    let api = Api::new(&rig);
+    let api = Api::new(&cluster);
     // The old rows are in ledger 1.
     api.put("/v1/ledgers/old", json!({"number": 1, "scale": 0})).is(201);
     let now = api.without("Prefer").get("/v1/changes?from=now").is(200).json;
-    let names = play(&rig, &mut hostile);
+    let names = play(&cluster, &mut hostile);
     read_over_http(&api, &names, now["cursor"].as_str().unwrap());
-    read_with_commands(&rig);
+    read_with_commands(&cluster);
 
-    let restored = restore(&rig.scratch.path("saved"), &shape);
+    let restored = restore(&cluster.scratch.path("saved"), &shape);
     restored.says(0, "cluster audit");
 
-    rig.cluster.stop_all().unwrap();
-    rig.expect(0, "backup recover --data data --into recovered --yes", "healthy");
-    rig.says(0, "backup verify recovered/backup");
+    cluster.cluster.stop_all().unwrap();
+    cluster.expect(0, "backup recover --data data --into recovered --yes", "healthy");
+    cluster.says(0, "backup verify recovered/backup");
 }

@@ -31,19 +31,22 @@ fn consume(api: &Api, cursor: &str) -> Vec<Value> {
 }
 
 /// The output of a command that prints JSON lines.
-fn lines(rig: &Rig, line: &str) -> Vec<Value> {
-    let output = rig.cli(&line.split(' ').chain(["--output", "json", "--timeout", "30s"]).collect::<Vec<_>>());
+fn lines(cluster: &Rig, line: &str) -> Vec<Value> {
+    let output = cluster.cli(&line.split(' ').chain(["--output", "json", "--timeout", "30s"]).collect::<Vec<_>>());
     assert!(output.status.success(), "{line}: {output:?}");
     text(&output.stdout).lines().map(|line| serde_json::from_str(line).unwrap()).collect()
 }
 
 /// The transactions of a stream, without the cursors, which name their cluster.
-fn history(rig: &Rig, options: &str) -> Vec<Value> {
-    lines(rig, &format!("changes{options}")).iter().map(|it| json!([it["id"], it["changes"]])).collect()
+fn history(cluster: &Rig, options: &str) -> Vec<Value> {
+    lines(cluster, &format!("changes{options}"))
+        .iter()
+        .map(|transaction| json!([transaction["id"], transaction["changes"]]))
+        .collect()
 }
 
 /// Sends the recorded requests again, and new ones of their kinds, within a group and across groups.
-fn only_stored_outcomes_remain(rig: &Rig) {
+fn only_stored_outcomes_remain(cluster: &Rig) {
     const DAY: u64 = 24 * 60 * 60 * 1000;
     let word =
         |status| if let Status::Rejected(reason) = status { reason.to_string() } else { status.name().to_owned() };
@@ -51,7 +54,7 @@ fn only_stored_outcomes_remain(rig: &Rig) {
         let derived = TxnId { id: TransferId(id), first: AccountId(1) }.posting(0);
         let transfers = [transfer(0, 1, credit, 1), transfer(derived.0, 1, credit, 2)];
         let transaction = Transaction::new(TransferId(id), Vec::new(), transfers.map(Operation::Transfer).into());
-        rig.block_on(rig.client.transact(&transaction, Some(PATIENCE))).status
+        cluster.block_on(cluster.client.transact(&transaction, Some(PATIENCE))).status
     };
     let endless_hold = |id, credit| {
         Operation::Pend(Pend {
@@ -60,44 +63,47 @@ fn only_stored_outcomes_remain(rig: &Rig) {
         })
     };
     assert_eq!(take_derived_id(0xa1, 11), Status::Committed);
-    rig.must_commit(endless_hold(0xb2, 2));
+    cluster.must_commit(endless_hold(0xb2, 2));
     for (id, credit) in [(0x200, 2), (0x210, 11)] {
         assert_eq!(word(take_derived_id(id, credit)), "id_conflict");
-        assert_eq!(word(rig.submit(endless_hold(id + 1, credit))), "overflow");
+        assert_eq!(word(cluster.submit(endless_hold(id + 1, credit))), "overflow");
         let late = Transfer { effective_at: read("9999-06-01").unwrap(), ..transfer(id + 2, 1, credit, 1) };
-        assert_eq!(word(rig.submit(Operation::Transfer(late))), "overflow");
+        assert_eq!(word(cluster.submit(Operation::Transfer(late))), "overflow");
     }
 }
 
 #[test]
 fn misleading_rows_of_an_old_backup_stop_no_reader() {
     let backups = Release::old_backup("misleading-rows").unpack(BACKUPS);
-    let mut rig = restore(&backups.path("backup"), &configuration(1, &[&[1], &[1]]));
-    let changes = consume(&Api::new(&rig), &fs::read_to_string(backups.path("cursor")).unwrap());
-    let posted = changes.iter().filter(|it| it["type"] == "transfer_posted").map(|it| it["amount"].as_str().unwrap());
+    let mut cluster = restore(&backups.path("backup"), &configuration(1, &[&[1], &[1]]));
+    let changes = consume(&Api::new(&cluster), &fs::read_to_string(backups.path("cursor")).unwrap());
+    let posted = changes
+        .iter()
+        .filter(|change| change["type"] == "transfer_posted")
+        .map(|change| change["amount"].as_str().unwrap());
     assert_eq!(posted.into_iter().collect::<Vec<_>>(), ["1", "2", "1", "1", "1", "2", "3", "1", "5"]);
-    assert_eq!(changes.iter().filter_map(|it| it["expires_at"].as_str()).collect::<Vec<_>>(), [LAST_SECOND; 3]);
-    assert_eq!(rig.posted_at(1).iter().filter(|(row, _)| row.transfer.debit == AccountId(1)).count(), 9);
+    assert_eq!(changes.iter().filter_map(|change| change["expires_at"].as_str()).collect::<Vec<_>>(), [LAST_SECOND; 3]);
+    assert_eq!(cluster.posted_at(1).iter().filter(|(row, _)| row.transfer.debit == AccountId(1)).count(), 9);
 
-    only_stored_outcomes_remain(&rig);
+    only_stored_outcomes_remain(&cluster);
 
     // The move leaves copies of the rows behind, and brings the sides of some together.
     for line in ["account move 11 g1", "cluster audit", "backup backup", "backup verify backup", "ledger export books"]
     {
-        rig.says(0, line);
+        cluster.says(0, line);
     }
-    let exported = |file: &str| fs::read_to_string(rig.scratch.path(&format!("books/{file}.csv"))).unwrap();
+    let exported = |file: &str| fs::read_to_string(cluster.scratch.path(&format!("books/{file}.csv"))).unwrap();
     assert_eq!(exported("holds").matches(LAST_SECOND).count(), 2);
     assert_eq!(exported("transfers").matches("0583559c0bf62fa2e0ff53e23e84b292").count(), 2);
 
-    let all = history(&rig, "");
-    rig.cluster.stop_all().unwrap();
+    let all = history(&cluster, "");
+    cluster.cluster.stop_all().unwrap();
     for line in ["backup recover collect --data data/n1 recovered --yes", "backup recover merge recovered --yes"] {
-        rig.says(0, line);
+        cluster.says(0, line);
     }
-    assert_eq!(history(&rig, " --backup recovered/backup"), all);
+    assert_eq!(history(&cluster, " --backup recovered/backup"), all);
 
-    let restored = restore(&rig.scratch.path("backup"), &configuration(1, &[&[1]]).replace("g2", "g1"));
+    let restored = restore(&cluster.scratch.path("backup"), &configuration(1, &[&[1]]).replace("g2", "g1"));
     restored.says(0, "cluster audit");
     restored.must_commit(capture(0x300, transfer(0xb2, 1, 2, 1), None));
     for line in ["backup again", "backup verify again"] {

@@ -1,7 +1,9 @@
-//! Checks the promise of `docs/reference/compatibility.md` against the files of every release, in `tests/releases/VERSION/`.
+//! Checks the promise of `docs/operations/upgrade.md#compatibility` against the files of every release, in
+//! `tests/releases/VERSION/`.
 //!
-//! Only [`record`] writes such a folder, and only once. If a test here fails, the change would break users: fix the change,
-//! not the folder. Tests take from the folders whatever may differ between releases, so one set of tests serves them all.
+//! Only [`record`] writes such a folder, and only once. If a test here fails, the change would break users: fix the
+//! change, not the folder. Tests take from the folders whatever may differ between releases, so one set of tests serves
+//! them all.
 
 mod hostile;
 mod misleading;
@@ -41,7 +43,8 @@ const BACKUPS: &str = "backups.tar.gz";
 const ANSWERS: &str = "answers.jsonl";
 /// Requests that continue what the release has begun, such as the capture of its holds.
 const SEQUEL: &str = "sequel.jsonl";
-/// Requests about what no backup has: transactions in doubt, the access list, stored replies and recent changes of keys.
+/// Requests about what no backup has: transactions in doubt, the access list, stored replies and recent changes of
+/// keys.
 const DATA_ONLY: &str = "data-only.jsonl";
 /// The position and the digest of each replica in the data directories.
 const STATES: &str = "states.txt";
@@ -80,9 +83,9 @@ impl Release {
     /// Runs a check on all releases at once, because it mostly waits for their clusters.
     fn each(check: impl Fn(&Release) + Sync) {
         let entries = fs::read_dir(Path::new(ROOT).join("tests/releases")).unwrap();
-        let folders: Vec<PathBuf> = entries.map(|it| it.unwrap().path()).filter(|path| path.is_dir()).collect();
+        let folders: Vec<PathBuf> = entries.map(|entry| entry.unwrap().path()).filter(|path| path.is_dir()).collect();
         assert!(!folders.is_empty(), "no release is recorded; run `{RECORD}`");
-        // A rig takes the test's name from its thread.
+        // A test cluster takes the test's name from its thread.
         let test = thread::current().name().unwrap_or_default().to_owned();
         let check = &check;
         let failed: Vec<&PathBuf> = thread::scope(|scope| {
@@ -118,50 +121,50 @@ impl Release {
         Release::each(|release| check(if release.0.ends_with("0.3.0") { &development } else { release }));
     }
 
-    fn replay(&self, file: &str, rig: &Rig, api: &Api) {
+    fn replay(&self, file: &str, cluster: &Rig, api: &Api) {
         for line in fs::read_to_string(self.0.join(file)).unwrap().lines() {
-            serde_json::from_str::<Step>(line).unwrap().run(rig, api);
+            serde_json::from_str::<Step>(line).unwrap().run(cluster, api);
         }
     }
 
     /// The move continues, the transactions in doubt are decided, and the access list is in force.
-    fn finish_its_work(&self, rig: &mut Rig, api: &Api) {
+    fn finish_its_work(&self, cluster: &mut Rig, api: &Api) {
         // The command below would also succeed if the move were forgotten.
-        until("the move continues", || copied_bytes(rig).is_some());
+        until("the move continues", || copied_bytes(cluster).is_some());
         // It sets the default rate.
-        rig.expect(0, MOVE, "moved");
-        rig.settled();
-        self.replay(DATA_ONLY, rig, api);
+        cluster.expect(0, MOVE, "moved");
+        cluster.settled();
+        self.replay(DATA_ONLY, cluster, api);
         // Unlike the nodes' copies, this needs the list of the placement group.
-        rig.expect(0, "access token create newcomer --role reader", "access list");
+        cluster.expect(0, "access token create newcomer --role reader", "access list");
     }
 
     /// The nodes get new ports and new certificates; everything else is as the release left it.
     fn check_data(&self) {
-        let mut rig = Rig::resume("release", self.unpack(DATA));
-        let api = Api::new(&rig).as_user(&fs::read_to_string(rig.scratch.path(TOKEN)).unwrap());
-        for node in rig.nodes() {
+        let mut cluster = Rig::resume("release", self.unpack(DATA));
+        let api = Api::new(&cluster).as_user(&fs::read_to_string(cluster.scratch.path(TOKEN)).unwrap());
+        for node in cluster.nodes() {
             // A node that cannot read a snapshot would get the state from the others.
-            let log = rig.log(node);
-            let data_groups = rig.cluster.settings().groups_of(node).len();
+            let log = cluster.log(node);
+            let data_groups = cluster.cluster.settings().groups_of(node).len();
             assert!(log.matches("snapshot loaded").count() > data_groups, "{node}: {log}");
         }
-        vectors::a_client_connects(self, rig.line(NodeId(1)));
-        self.finish_its_work(&mut rig, &api);
+        vectors::a_client_connects(self, cluster.line(NodeId(1)));
+        self.finish_its_work(&mut cluster, &api);
         await_expiry(&api, OVERDUE);
-        rig.says(0, "cluster audit");
-        self.replay(ANSWERS, &rig, &api);
-        // Old rows must also survive the newest format level, and a move.
+        cluster.says(0, "cluster audit");
+        self.replay(ANSWERS, &cluster, &api);
+        // Old rows must also survive the newest format version, and a move.
         for line in ["cluster upgrade finish", "shard move all g2"] {
-            rig.says(0, line);
+            cluster.says(0, line);
         }
-        self.replay(ANSWERS, &rig, &api);
-        self.replay(SEQUEL, &rig, &api);
-        rig.says(0, "cluster audit");
+        self.replay(ANSWERS, &cluster, &api);
+        self.replay(SEQUEL, &cluster, &api);
+        cluster.says(0, "cluster audit");
         // This compares all rows, old and new, with the live state.
         let backups = self.unpack(BACKUPS);
         for command in ["backup", "backup verify"] {
-            rig.says(0, &format!("{command} {}", backups.path("plain")));
+            cluster.says(0, &format!("{command} {}", backups.path("plain")));
         }
     }
 
@@ -175,12 +178,12 @@ impl Release {
         };
         succeeds(&["backup", "verify", &backups.path("plain")]);
         succeeds(&["backup", "verify", &url, "--key", &key]);
-        let rig = restore(&format!("{url} --key {key}"), &configuration(1, &[&[1], &[1]]));
-        let api = Api::new(&rig);
+        let cluster = restore(&format!("{url} --key {key}"), &configuration(1, &[&[1], &[1]]));
+        let api = Api::new(&cluster);
         await_expiry(&api, OVERDUE);
-        self.replay(ANSWERS, &rig, &api);
-        self.replay(SEQUEL, &rig, &api);
-        rig.says(0, "cluster audit");
+        self.replay(ANSWERS, &cluster, &api);
+        self.replay(SEQUEL, &cluster, &api);
+        cluster.says(0, "cluster audit");
     }
 }
 
@@ -200,9 +203,9 @@ fn restore(backup: &str, shape: &str) -> Rig {
     let line = format!("--config shape.toml backup restore {backup} --access users.toml --prepare new.toml");
     let prepared = scratch.run(&line.split(' ').collect::<Vec<_>>());
     assert!(prepared.status.success(), "{prepared:?}");
-    let rig = Rig::with_http("restored", &fs::read_to_string(scratch.path("new.toml")).unwrap());
-    rig.says(0, &format!("backup restore {backup}"));
-    rig
+    let cluster = Rig::with_http("restored", &fs::read_to_string(scratch.path("new.toml")).unwrap());
+    cluster.says(0, &format!("backup restore {backup}"));
+    cluster
 }
 
 fn read_json(path: &Path) -> Value {
@@ -216,7 +219,11 @@ fn today(file: &str) -> Value {
 /// Archives keep hard links, empty folders and permissions, and shrink the log's preallocated segments.
 fn tar(directory: &Scratch, mode: &str, archive: &Path, more: &[&str]) {
     let output = Command::new("tar").arg(mode).arg(archive).args(more).current_dir(&directory.0).output();
-    assert!(output.as_ref().is_ok_and(|it| it.status.success()), "tar {mode} {}: {output:?}", archive.display());
+    assert!(
+        output.as_ref().is_ok_and(|output| output.status.success()),
+        "tar {mode} {}: {output:?}",
+        archive.display()
+    );
 }
 
 fn await_expiry(api: &Api, hold: &str) {
@@ -224,9 +231,9 @@ fn await_expiry(api: &Api, hold: &str) {
 }
 
 /// The bytes that the target of [`MOVE`] has acknowledged; `None` unless it is being copied.
-fn copied_bytes(rig: &mut Rig) -> Option<u64> {
-    let leader = rig.leader(2);
-    let OperatorAnswer::Moves(page) = rig.try_ask(leader, GroupId(2), OperatorCall::Moves(NoArguments {}))? else {
+fn copied_bytes(cluster: &mut Rig) -> Option<u64> {
+    let leader = cluster.leader(2);
+    let OperatorAnswer::Moves(page) = cluster.try_ask(leader, GroupId(2), OperatorCall::Moves(NoArguments {}))? else {
         return None;
     };
     page.moves.iter().find(|status| status.phase == MovePhase::Copying).map(|status| status.bytes)
@@ -236,9 +243,9 @@ fn copied_bytes(rig: &mut Rig) -> Option<u64> {
 fn every_release_is_recorded() {
     let changelog = fs::read_to_string(Path::new(ROOT).join("CHANGELOG.md")).unwrap();
     let headings = changelog.lines().filter_map(|line| line.strip_prefix("## ")?.split(' ').next());
-    // Nothing is promised for the first two, and a version such as 0.3.0-dev is no release.
-    let is_release = |it: &&str| it.chars().all(|c| c.is_ascii_digit() || c == '.') && !["0.1.0", "0.2.0"].contains(it);
-    for version in headings.chain([VERSION]).filter(is_release) {
+    // A version such as 0.4.0-dev is not a release. The changelog begins after 0.3.0, whose backups must still restore.
+    let is_release = |version: &&str| version.chars().all(|c| c.is_ascii_digit() || c == '.');
+    for version in headings.chain(["0.3.0", VERSION]).filter(is_release) {
         assert!(
             Release::of(version).0.is_dir(),
             "tests/releases/{version} is missing; in that version, run `{RECORD}`"
@@ -264,27 +271,27 @@ fn the_backups_of_a_cluster_that_began_at_level_1_are_restored() {
 #[test]
 fn a_run_of_a_version_without_manifests_is_not_paid_again_in_another_form() {
     let backups = Release::of("0.3.0").unpack(BACKUPS);
-    let rig = restore(&backups.path("plain"), &configuration(1, &[&[1], &[1]]));
-    rig.scratch.file("raw.csv", "1,21,5\n1,21,5\n");
-    rig.expect(2, "run raw.csv --deadline 60s --run-id raw-1 --code 2", "without a manifest");
-    rig.scratch.file("named.csv", "id,from,to,amount\nx,alice-1,bob-1,0.25\n");
+    let cluster = restore(&backups.path("plain"), &configuration(1, &[&[1], &[1]]));
+    cluster.scratch.file("raw.csv", "1,21,5\n1,21,5\n");
+    cluster.expect(2, "run raw.csv --deadline 60s --run-id raw-1 --code 2", "without a manifest");
+    cluster.scratch.file("named.csv", "id,from,to,amount\nx,alice-1,bob-1,0.25\n");
     let line = |options: &str| format!("txn run named.csv --ledger EUR --run-id {options}");
     // A run whose rows all had ids has left no trace of its own id.
     for options in ["named-1", "named-1 --column ignore=id --code 2", "traceless --column ignore=id"] {
-        rig.expect(2, &line(options), "without a manifest");
+        cluster.expect(2, &line(options), "without a manifest");
     }
-    rig.expect(0, &line("named-1 --column ignore=id --adopt"), "1 of them replayed");
-    rig.expect(2, &line("named-1"), "changed or went missing");
-    rig.scratch.file("new.json", r#"{"writes": [{"key": "new", "add": 1}]}"#);
-    rig.expect(0, "txn run new.json --run-id new/1", "1 committed");
+    cluster.expect(0, &line("named-1 --column ignore=id --adopt"), "1 of them replayed");
+    cluster.expect(2, &line("named-1"), "changed or went missing");
+    cluster.scratch.file("new.json", r#"{"writes": [{"key": "new", "add": 1}]}"#);
+    cluster.expect(0, "txn run new.json --run-id new/1", "1 committed");
 }
 
 #[test]
 fn a_restore_leaves_out_a_planted_chart() {
     let backups = Release::old_backup("reserved-key").unpack(BACKUPS);
-    let rig = restore(&backups.path("backup"), &configuration(1, &[&[1], &[1]]));
-    Api::new(&rig).get("/v1/ledgers/EUR/chart").fails(404, "no_such_chart");
-    rig.scratch.file("users.toml", USERS);
+    let cluster = restore(&backups.path("backup"), &configuration(1, &[&[1], &[1]]));
+    Api::new(&cluster).get("/v1/ledgers/EUR/chart").fails(404, "no_such_chart");
+    cluster.scratch.file("users.toml", USERS);
     let prepare = format!("backup restore {} --access users.toml --prepare again.toml", backups.path("backup"));
-    rig.expect(0, &prepare, "1 of the reserved keys");
+    cluster.expect(0, &prepare, "1 of the reserved keys");
 }

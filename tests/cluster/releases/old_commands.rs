@@ -46,22 +46,22 @@ pub(super) fn with_new_members(mut rows: Value) -> Value {
 }
 
 /// Sends a request that no command makes in that way any more, and returns its former exit status and rows.
-pub(super) fn send(rig: &Rig, line: &str, file: Option<&str>) -> Option<(i32, Value)> {
+pub(super) fn send(cluster: &Rig, line: &str, file: Option<&str>) -> Option<(i32, Value)> {
     let words: Vec<&str> = line.split(' ').collect();
     let option = |name: &str| words.windows(2).find(|pair| pair[0] == name).map(|pair| pair[1]);
     let id = option("--id").map_or(0, hex);
     let code = option("--code").map_or(1, number) as u16;
     let user_data = |bits: u8| option(&format!("--user-data-{bits}")).map_or(0, number);
     let transaction = match words[..] {
-        ["account", "show", account] => return Some((0, json!([account_row(rig, number(account))]))),
-        ["account", "statement", account] => return Some((0, balance_rows(rig, number(account)))),
-        ["transfer", "list", "--account", account] => return Some((0, transfer_rows(rig, number(account)))),
+        ["account", "show", account] => return Some((0, json!([account_row(cluster, number(account))]))),
+        ["account", "statement", account] => return Some((0, balance_rows(cluster, number(account)))),
+        ["transfer", "list", "--account", account] => return Some((0, transfer_rows(cluster, number(account)))),
         ["account", "create", account, "--history", ..] => {
             let flags = Flags::DEBITS_MUST_NOT_EXCEED_CREDITS.with(Flags::HISTORY);
             let id = AccountId(number(account));
             let new =
                 NewAccount { id, ledger: 1, code, flags, user_data_64: user_data(64) as u64, ..Default::default() };
-            let result = match rig.block_on(rig.client.create_accounts(&[new], Some(PATIENCE)))[0] {
+            let result = match cluster.block_on(cluster.client.create_accounts(&[new], Some(PATIENCE)))[0] {
                 Ok(CreateResult::Created) => "created",
                 Ok(CreateResult::Exists) => "exists",
                 other => panic!("{line}: {other:?}"),
@@ -70,13 +70,13 @@ pub(super) fn send(rig: &Rig, line: &str, file: Option<&str>) -> Option<(i32, Va
         }
         // Its exit status was that of the outcome.
         ["lookup", id, "--at", account, "--cancel"] => {
-            let said = rig.says(0, &format!("txn cancel --id {id} --account {account} --output json"));
-            return Some((1, json!([serde_json::from_str::<Value>(said.lines().next().unwrap()).unwrap()])));
+            let output = cluster.says(0, &format!("txn cancel --id {id} --account {account} --output json"));
+            return Some((1, json!([serde_json::from_str::<Value>(output.lines().next().unwrap()).unwrap()])));
         }
         ["transfer", debit, credit, amount, ..] if line.contains("--user-data") => {
             let plain = transfer(id, number(debit), number(credit), number(amount));
             let marked = Transfer { code, user_data_128: user_data(128), user_data_32: user_data(32) as u32, ..plain };
-            let answer = rig.block_on(rig.client.transfer(marked, Some(PATIENCE)));
+            let answer = cluster.block_on(cluster.client.transfer(marked, Some(PATIENCE)));
             return Some(outcome(id, answer.status, answer.replayed));
         }
         ["transfer", debit, credit, amount, .., "--pending"] => {
@@ -92,7 +92,7 @@ pub(super) fn send(rig: &Rig, line: &str, file: Option<&str>) -> Option<(i32, Va
         ["txn", _, "--id", _] => raw_transaction(id, file.unwrap()),
         _ => return None,
     };
-    let answer = rig.block_on(rig.client.transact(&transaction, Some(PATIENCE)));
+    let answer = cluster.block_on(cluster.client.transact(&transaction, Some(PATIENCE)));
     Some(outcome(id, answer.status, answer.replayed))
 }
 
@@ -170,8 +170,8 @@ fn named_transaction(text: &str) -> String {
     body.to_string()
 }
 
-fn account_row(rig: &Rig, id: u128) -> Value {
-    let account = rig.block_on(rig.client.read(AccountId(id), Some(PATIENCE))).account.unwrap().unwrap();
+fn account_row(cluster: &Rig, id: u128) -> Value {
+    let account = cluster.block_on(cluster.client.read(AccountId(id), Some(PATIENCE))).account.unwrap().unwrap();
     let words = [
         (Flags::DEBITS_MUST_NOT_EXCEED_CREDITS, "debits_must_not_exceed_credits"),
         (Flags::CREDITS_MUST_NOT_EXCEED_DEBITS, "credits_must_not_exceed_debits"),
@@ -196,9 +196,9 @@ fn account_row(rig: &Rig, id: u128) -> Value {
     })
 }
 
-fn transfer_rows(rig: &Rig, account: u128) -> Value {
+fn transfer_rows(cluster: &Rig, account: u128) -> Value {
     let mut rows = Vec::new();
-    for (posted, by) in rig.posted_at(account) {
+    for (posted, by) in cluster.posted_at(account) {
         let transfer = posted.transfer;
         rows.push(json!({
             "id": transfer.id.to_string(),
@@ -220,10 +220,10 @@ fn transfer_rows(rig: &Rig, account: u128) -> Value {
 }
 
 /// The stored balances of an account that has only received transfers.
-fn balance_rows(rig: &Rig, account: u128) -> Value {
-    let transfers = rig.posted_at(account);
+fn balance_rows(cluster: &Rig, account: u128) -> Value {
+    let transfers = cluster.posted_at(account);
     let mut rows = Vec::new();
-    for page in rig.pages_of(ListOf::Balances(AccountId(account))) {
+    for page in cluster.pages_of(ListOf::Balances(AccountId(account))) {
         let ListedRows::Balances(balances) = page.rows else { panic!("{page:?}") };
         for row in balances {
             let (posted, _) = transfers.iter().find(|(posted, _)| posted.transfer.id == row.transfer).unwrap();

@@ -70,7 +70,10 @@ impl<'a> Comparison<'a> {
         self.require(was == is || items(is).is_empty(), place, "needs other credentials");
 
         let [olds, news] = [0, 1].map(|side| {
-            items(&pair[side]["parameters"]).iter().map(|it| resolve(self.documents[side], it)).collect::<Vec<_>>()
+            items(&pair[side]["parameters"])
+                .iter()
+                .map(|parameter| resolve(self.documents[side], parameter))
+                .collect::<Vec<_>>()
         });
         for parameter in olds.iter().chain(news.iter().filter(|new| find(&olds, new).is_null())) {
             let place = format!("{place} parameter {}", parameter["name"].as_str().unwrap());
@@ -127,7 +130,7 @@ impl<'a> Comparison<'a> {
         }
         // The receiver's schema must allow everything that the sender's does.
         let (sender, receiver) = if direction == Direction::Request { (old, new) } else { (new, old) };
-        for keyword in names(receiver).filter(|it| *it != "properties" && !ANNOTATIONS.contains(it)) {
+        for keyword in names(receiver).filter(|name| *name != "properties" && !ANNOTATIONS.contains(name)) {
             let sent = &sender[keyword];
             let allowed = &receiver[keyword];
             let bounds = sent.as_f64().zip(allowed.as_f64());
@@ -153,7 +156,8 @@ impl<'a> Comparison<'a> {
 
 /// The parameter with the same name and location, or `null`.
 fn find<'a>(parameters: &[&'a Value], like: &Value) -> &'a Value {
-    let same = parameters.iter().copied().find(|it| it["name"] == like["name"] && it["in"] == like["in"]);
+    let same =
+        parameters.iter().copied().find(|parameter| parameter["name"] == like["name"] && parameter["in"] == like["in"]);
     same.unwrap_or(&NULL)
 }
 
@@ -171,7 +175,7 @@ fn breaks(old: &Value, new: &Value) -> Vec<String> {
     let schemes = member(member([old, new], "components"), "securitySchemes");
     for name in names(schemes[0]) {
         let scheme = member(schemes, name);
-        let is_same = ["type", "scheme"].into_iter().all(|it| scheme[0][it] == scheme[1][it]);
+        let is_same = ["type", "scheme"].into_iter().all(|field| scheme[0][field] == scheme[1][field]);
         comparison.require(is_same, name, "is another security scheme");
     }
     comparison.breaks

@@ -1,7 +1,7 @@
 //! Records the folder of a release. A feature that stores something new needs a step here.
 //!
-//! The same requests run in two rounds. The first ends up in snapshots and history files, the second stays in the log. Then the
-//! cluster is backed up, and stopped in the middle of its work.
+//! The same requests run in two rounds. The first ends up in snapshots and history files, the second stays in the log.
+//! Then the cluster is backed up, and stopped in the middle of its work.
 
 mod access;
 mod books;
@@ -81,10 +81,10 @@ const LAST_HOLD: Duration = Duration::from_secs(40);
 const MOST_BYTES: usize = 2_000_000;
 
 /// Runs the writes of a round, and returns them.
-fn round(rig: &Rig, api: &Api, n: u32) -> Vec<Step> {
+fn round(cluster: &Rig, api: &Api, n: u32) -> Vec<Step> {
     let steps = [raw_writes(n), Book(n).writes(), named_writes(n)].concat();
     for step in Book(n).opening().iter().chain(&steps) {
-        step.run(rig, api);
+        step.run(cluster, api);
     }
     await_expiry(api, &format!("expired-{n}"));
     steps
@@ -109,8 +109,8 @@ fn pay_customers(api: &Api) {
 }
 
 /// The slots of a group's files or folders with this extension among a node's snapshots.
-fn slots(rig: &Rig, node: NodeId, group: GroupId, extension: &str) -> Vec<u64> {
-    let entries = fs::read_dir(rig.cluster.data().join(format!("{node}/snapshots"))).unwrap();
+fn slots(cluster: &Rig, node: NodeId, group: GroupId, extension: &str) -> Vec<u64> {
+    let entries = fs::read_dir(cluster.cluster.data().join(format!("{node}/snapshots"))).unwrap();
     let start = format!("{group}-");
     let end = format!(".{extension}");
     let slot = |name: String| name.strip_prefix(&start)?.strip_suffix(&end)?.parse::<u64>().ok();
@@ -118,51 +118,51 @@ fn slots(rig: &Rig, node: NodeId, group: GroupId, extension: &str) -> Vec<u64> {
 }
 
 /// A key of a shard, which begins with `stem`.
-fn key_in(rig: &Rig, shard: ShardId, stem: &str) -> String {
-    let map = rig.cluster.settings().shard_map();
+fn key_in(cluster: &Rig, shard: ShardId, stem: &str) -> String {
+    let map = cluster.cluster.settings().shard_map();
     let is_there = |key: &String| map.shard_of_key(&Key::new(key.clone()).unwrap()) == shard;
     (0..1000).map(|number| format!("{stem}-{number}")).find(is_there).unwrap()
 }
 
-/// Adds a long condition that fails to the log of a shard's group. It is in no row, and takes no room in an archive.
-fn fill_log(rig: &Rig, shard: ShardId) {
-    rig.says(1, &format!("kv cas {} {} never", key_in(rig, shard, "filler"), "x".repeat(100_000)));
+/// Adds a long condition that fails to the log of a shard's group. It is in no row, and takes no space in an archive.
+fn fill_log(cluster: &Rig, shard: ShardId) {
+    cluster.says(1, &format!("kv cas {} {} never", key_in(cluster, shard, "filler"), "x".repeat(100_000)));
 }
 
 /// Fills the logs until g0, g1 and g2 have snapshots, the data groups with history files.
-fn force_snapshots(rig: &Rig) {
+fn force_snapshots(cluster: &Rig) {
     let needed = [(0, "snapshot"), (1, "snapshot"), (1, "history"), (2, "snapshot"), (2, "history")];
-    let has_all = |node| needed.iter().all(|(group, kind)| !slots(rig, node, GroupId(*group), kind).is_empty());
+    let has_all = |node| needed.iter().all(|(group, kind)| !slots(cluster, node, GroupId(*group), kind).is_empty());
     until("every replica has a snapshot", || {
         // These two shards are still in g1 and g2.
-        fill_log(rig, ShardId(1));
-        fill_log(rig, ShardId(2));
-        rig.nodes().into_iter().all(has_all)
+        fill_log(cluster, ShardId(1));
+        fill_log(cluster, ShardId(2));
+        cluster.nodes().into_iter().all(has_all)
     });
 }
 
-/// Makes the shard of the last move large. That exceeds `key_change_bytes`, so the owner's changes of keys get a gap, but the
-/// shop's do not. Returns the reads that show both.
-fn add_ballast(rig: &Rig) -> Vec<Step> {
-    let part = key_in(rig, ShardId(2), "ballast");
+/// Makes the shard of the last move large. That exceeds `key_change_bytes`, so the owner's changes of keys get a gap,
+/// but the shop's do not. Returns the reads that show both.
+fn add_ballast(cluster: &Rig) -> Vec<Step> {
+    let part = key_in(cluster, ShardId(2), "ballast");
     for number in 0..8 {
-        rig.says(0, &format!("kv put {part}/{number} {}", "x".repeat(60_000)));
+        cluster.says(0, &format!("kv put {part}/{number} {}", "x".repeat(60_000)));
     }
     // No account has this ledger, which leaves only the keys.
     vec![command(1, format!("changes --ledger 4040 --keys {part}")), command(0, "changes --ledger 4040 --keys orders")]
 }
 
 /// Returns a retry whose stored reply differs from the present value.
-fn store_a_reply(rig: &Rig) -> Step {
-    let key = key_in(rig, ShardId(1), "tally");
+fn store_a_reply(cluster: &Rig) -> Step {
+    let key = key_in(cluster, ShardId(1), "tally");
     let first = format!("kv add {key} 5 --id 301");
-    rig.says(0, &first);
-    rig.says(0, &format!("kv add {key} 1"));
+    cluster.says(0, &first);
+    cluster.says(0, &format!("kv add {key} 1"));
     command(0, first).gives(json!([{"number": "5"}]))
 }
 
-fn applied(rig: &Rig, group: GroupId) -> u64 {
-    rig.members(group).into_iter().map(|node| rig.totals(node, group).applied.0).max().unwrap()
+fn applied(cluster: &Rig, group: GroupId) -> u64 {
+    cluster.members(group).into_iter().map(|node| cluster.totals(node, group).applied.0).max().unwrap()
 }
 
 fn write(release: &Release, file: &str, steps: impl Iterator<Item = Step>) {
@@ -172,33 +172,33 @@ fn write(release: &Release, file: &str, steps: impl Iterator<Item = Step>) {
 
 /// Writes the requests and the two archives.
 fn record_cluster(release: &Release) {
-    let mut rig = Rig::with_http("record", CLUSTER);
-    let api = Api::new(&rig).as_user(&access::add_users(&rig));
+    let mut cluster = Rig::with_http("record", CLUSTER);
+    let api = Api::new(&cluster).as_user(&access::add_users(&cluster));
     for (ledger, number, scale) in [("EUR", 978, 2), ("PTS", 2, 0), ("JPY", YEN, 0)] {
         api.put(&format!("/v1/ledgers/{ledger}"), json!({"number": number, "scale": scale})).is(201);
         api.put(&format!("/v1/ledgers/{ledger}/accounts/bank"), json!({"rule": "none"})).is(201);
     }
 
-    let first = round(&rig, &api, 1);
+    let first = round(&cluster, &api, 1);
     let cursor = api.get("/v1/changes?from=now").is(200).json["cursor"].as_str().unwrap().to_owned();
     pay_customers(&api);
-    rig.says(0, "account move 11 g2");
-    rig.says(0, "shard move s0 g2");
-    let key_changes = add_ballast(&rig);
-    let reply = store_a_reply(&rig);
-    force_snapshots(&rig);
-    let ends = [GroupId(1), GroupId(2)].map(|group| (group, applied(&rig, group)));
-    let rights = access::change(&rig);
-    let second = round(&rig, &api, 2);
-    rig.says(0, "account move 12 g2");
-    rig.says(0, "shard move s3 g1");
+    cluster.says(0, "account move 11 g2");
+    cluster.says(0, "shard move s0 g2");
+    let key_changes = add_ballast(&cluster);
+    let reply = store_a_reply(&cluster);
+    force_snapshots(&cluster);
+    let ends = [GroupId(1), GroupId(2)].map(|group| (group, applied(&cluster, group)));
+    let rights = access::change(&cluster);
+    let second = round(&cluster, &api, 2);
+    cluster.says(0, "account move 12 g2");
+    cluster.says(0, "shard move s3 g1");
 
     // The reads come last, so they show a retry that pays again.
     let steps = [first, second, reads(1), reads(2), Book(1).reads(), Book(2).reads(), totals(&cursor)].concat();
-    write(release, ANSWERS, steps.into_iter().map(|step| step.recorded(&rig, &api)));
+    write(release, ANSWERS, steps.into_iter().map(|step| step.recorded(&cluster, &api)));
     write(release, SEQUEL, [1, 2].into_iter().flat_map(|n| [sequel(n), Book(n).sequel()].concat()));
     let unsaved = [rights, key_changes, vec![reply]].concat();
-    let unsaved: Vec<_> = unsaved.into_iter().map(|step| step.recorded(&rig, &api)).collect();
+    let unsaved: Vec<_> = unsaved.into_iter().map(|step| step.recorded(&cluster, &api)).collect();
 
     let mut hold = first_payment("JPY", "shop");
     let begun = Instant::now();
@@ -206,21 +206,21 @@ fn record_cluster(release: &Release) {
     api.pay(OVERDUE, &hold).is(201);
     let backups = Scratch::new("backups");
     let key = backups.file("key", &"0f".repeat(32));
-    rig.says(0, &format!("backup {}", backups.path("plain")));
-    rig.says(0, &format!("backup {} --key {key}", backups.path("encrypted")));
-    write(release, DATA_ONLY, unfinished::stop_halfway(&mut rig, &api).into_iter().chain(unsaved));
-    rig.cluster.stop_all().unwrap();
+    cluster.says(0, &format!("backup {}", backups.path("plain")));
+    cluster.says(0, &format!("backup {} --key {key}", backups.path("encrypted")));
+    write(release, DATA_ONLY, unfinished::stop_halfway(&mut cluster, &api).into_iter().chain(unsaved));
+    cluster.cluster.stop_all().unwrap();
     assert!(begun.elapsed() < LAST_HOLD, "the last hold has expired too early; try again on an idle machine");
     for (group, end) in ends {
-        let has_log = |node| slots(&rig, node, group, "snapshot").iter().all(|slot| *slot <= end);
-        assert!(rig.nodes().into_iter().any(has_log), "no log of {group} has the second round; try again");
+        let has_log = |node| slots(&cluster, node, group, "snapshot").iter().all(|slot| *slot <= end);
+        assert!(cluster.nodes().into_iter().any(has_log), "no log of {group} has the second round; try again");
     }
 
-    rig.scratch.file("cluster.toml", CLUSTER);
+    cluster.scratch.file("cluster.toml", CLUSTER);
     // Certificates would expire, so the tests create their own.
     let data = "--no-recursion data data/tls --recursion data/tls/access.toml data/n1 data/n2 data/n3 cluster.toml";
     let data: &str = &format!("{data} {}", access::TOKENS.join(" "));
-    for (directory, archive, names) in [(&rig.scratch, DATA, data), (&backups, BACKUPS, "plain encrypted key")] {
+    for (directory, archive, names) in [(&cluster.scratch, DATA, data), (&backups, BACKUPS, "plain encrypted key")] {
         let words: Vec<&str> = ["--owner=0", "--group=0"].into_iter().chain(names.split(' ')).collect();
         tar(directory, "-czf", &release.0.join(archive), &words);
     }

@@ -1,4 +1,5 @@
-//! Today's code writes and computes what a release did, so that both can run in one cluster until `cluster upgrade finish`.
+//! Today's code writes and computes what a release did, so that both can run in one cluster until
+//! `cluster upgrade finish`.
 
 use std::fs;
 
@@ -10,7 +11,8 @@ use drachma_protocol::recover::ReplicaLog;
 
 use super::{DATA, Release, SETTINGS, STATES};
 
-/// A line for each stored replica: its node, its group, and its position and digest after its snapshot and its whole log.
+/// A line for each stored replica: its node, its group, and its position and digest after its snapshot and its whole
+/// log.
 ///
 /// No node runs, because a new leader would add entries, and with them change the digest.
 pub(super) fn replayed(release: &Release) -> String {
@@ -40,7 +42,8 @@ fn the_logs_of_every_release_give_the_same_digests() {
     });
 }
 
-/// A node that joins stores this text, and must still start after going back. Releases refuse keys that they do not know.
+/// A node that joins stores this text, and must still start after going back. Releases refuse keys that they do not
+/// know.
 #[test]
 fn the_settings_of_every_release_are_written_without_new_keys() {
     Release::each(|release| {

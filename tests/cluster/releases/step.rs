@@ -10,8 +10,8 @@ use super::old_commands;
 use crate::http::api::{Api, assert_has};
 use crate::support::{Rig, Running, text};
 
-/// Members that say nothing about the books: texts for people, and where and how the cluster found the answer. Cursors name
-/// their cluster, so they differ after a restore; that old ones stay valid is a step of its own.
+/// Members that say nothing about the books: texts for people, and where and how the cluster found the answer. Cursors
+/// name their cluster, so they differ after a restore; that old ones stay valid is a step of its own.
 const INCIDENTAL: [&str; 10] =
     ["title", "detail", "cause", "attempts", "slot", "group", "groups", "cursor", "next", "searched_to"];
 
@@ -65,13 +65,13 @@ impl Step {
     }
 
     /// Sends the request, checks the status and the expected answer, and returns the whole answer.
-    pub(super) fn run(&self, rig: &Rig, api: &Api) -> Value {
+    pub(super) fn run(&self, cluster: &Rig, api: &Api) -> Value {
         println!("{} {}", self.request, self.key.as_deref().unwrap_or_default());
         let answer = match self.request.split_once(' ').unwrap() {
-            ("drachma", line) => self.command(rig, line),
+            ("drachma", line) => self.command(cluster, line),
             (method, path) => match &self.token {
                 Some(file) => {
-                    self.http(&api.as_user(&fs::read_to_string(rig.scratch.path(file)).unwrap()), method, path)
+                    self.http(&api.as_user(&fs::read_to_string(cluster.scratch.path(file)).unwrap()), method, path)
                 }
                 None => self.http(api, method, path),
             },
@@ -88,16 +88,16 @@ impl Step {
 
     /// Runs it, and expects this answer from now on. Commands that read a file also print timings and the replies of
     /// transactions, which expire; so only their status counts.
-    pub(super) fn recorded(self, rig: &Rig, api: &Api) -> Step {
-        let mut answer = self.run(rig, api);
+    pub(super) fn recorded(self, cluster: &Rig, api: &Api) -> Step {
+        let mut answer = self.run(cluster, api);
         strip(&mut answer);
         let reads_file = self.body.as_ref().is_some_and(Value::is_string);
         Step { answer: (!reads_file).then_some(answer), ..self }
     }
 
     /// Starts a command, and does not wait for its answer.
-    pub(super) fn begin(&self, rig: &Rig) -> Running {
-        let mut process = self.process(rig, self.request.strip_prefix("drachma ").unwrap());
+    pub(super) fn begin(&self, cluster: &Rig) -> Running {
+        let mut process = self.process(cluster, self.request.strip_prefix("drachma ").unwrap());
         Running(process.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap())
     }
 
@@ -106,21 +106,21 @@ impl Step {
         self.body.as_ref().and_then(Value::as_str)
     }
 
-    fn process(&self, rig: &Rig, line: &str) -> Command {
+    fn process(&self, cluster: &Rig, line: &str) -> Command {
         let (line, file) = old_commands::renamed(line, self.file());
         let words: Vec<&str> = line.split(' ').chain(["--output", "json", "--timeout", "30s"]).collect();
         if let Some(content) = file {
-            rig.scratch.file(words.iter().find(|word| word.contains('.')).unwrap(), &content);
+            cluster.scratch.file(words.iter().find(|word| word.contains('.')).unwrap(), &content);
         }
-        rig.command(&words)
+        cluster.command(&words)
     }
 
-    fn command(&self, rig: &Rig, line: &str) -> Value {
-        if let Some((status, rows)) = old_commands::send(rig, line, self.file()) {
+    fn command(&self, cluster: &Rig, line: &str) -> Value {
+        if let Some((status, rows)) = old_commands::send(cluster, line, self.file()) {
             assert_eq!(status, self.status, "{line}: {rows}");
             return rows;
         }
-        let output = self.process(rig, line).output().unwrap();
+        let output = self.process(cluster, line).output().unwrap();
         assert_eq!(output.status.code(), Some(self.status), "{line}: {output:?}");
         text(&output.stdout).lines().map(|line| serde_json::from_str::<Value>(line).unwrap()).collect()
     }
@@ -155,10 +155,16 @@ fn written_out(path: &str, mut body: Value) -> Value {
 
 fn strip(value: &mut Value) {
     match value {
-        Value::Array(items) => items.iter_mut().for_each(strip),
+        Value::Array(items) => {
+            for item in items {
+                strip(item);
+            }
+        }
         Value::Object(members) => {
             members.retain(|name, _| !INCIDENTAL.contains(&name.as_str()));
-            members.values_mut().for_each(strip);
+            for member in members.values_mut() {
+                strip(member);
+            }
         }
         _ => {}
     }

@@ -1,7 +1,7 @@
 //! Every test vector of a release is still among today's.
 //!
-//! Other tests generate today's files from typed values, and compare them with the code. So a vector that is still there
-//! still means the same. The list `refused` is exempt, because a later version may give those bytes a meaning.
+//! Other tests generate today's files from typed values, and compare them with the code. So a vector that is still
+//! there still means the same. The list `refused` is exempt, because a later version may give those bytes a meaning.
 
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::message::client::{Call, Request, Response};
@@ -21,15 +21,19 @@ fn bytes(vector: &Value) -> Vec<u8> {
 /// Decodes a frame. Returns whether its message may get more fields, or nothing if it is invalid.
 fn may_grow(vector: &Value) -> Option<bool> {
     let bytes = bytes(vector);
-    let frame = frame::decode(&bytes).ok().filter(|it| vector["kind"] == format!("{:?}", it.kind))?;
+    let frame = frame::decode(&bytes).ok().filter(|frame| vector["kind"] == format!("{:?}", frame.kind))?;
     let body = frame.body;
     let decoded = match frame.kind {
         Kind::Hello => from_slice::<Hello>(body).map(|_| true),
         Kind::Welcome => from_slice::<Welcome>(body).map(|_| true),
         Kind::Goodbye => from_slice::<Goodbye>(body).map(|_| true),
         Kind::Tunnel => from_slice::<NodeId>(body).map(|_| false),
-        Kind::Request => from_slice::<Request>(body).map(|it| matches!(it.call, Call::Map(_) | Call::Operator(_))),
-        Kind::Response => from_slice::<Response>(body).map(|it| matches!(it, Response::Map(_) | Response::Operator(_))),
+        Kind::Request => {
+            from_slice::<Request>(body).map(|request| matches!(request.call, Call::Map(_) | Call::Operator(_)))
+        }
+        Kind::Response => {
+            from_slice::<Response>(body).map(|response| matches!(response, Response::Map(_) | Response::Operator(_)))
+        }
         _ => return None,
     };
     decoded.ok()
@@ -67,17 +71,17 @@ fn lost(old: &Value, new: &Value) -> Vec<String> {
 pub(super) fn a_client_connects(release: &Release, mut line: Line) {
     let [old, _] = release.then_and_now(VECTORS);
     let mut send = |name: &str| {
-        line.say(&bytes(old["frames"].as_array().unwrap().iter().find(|it| it["name"] == name).unwrap()));
+        line.say(&bytes(old["frames"].as_array().unwrap().iter().find(|frame| frame["name"] == name).unwrap()));
         line.hear()
     };
-    let heard = send("a client that does not know the cluster");
+    let received = send("a client that does not know the cluster");
     if old["version"].as_u64().unwrap() < u64::from(*frame::VERSIONS.start()) {
-        assert!(matches!(&heard, Heard::Goodbye(goodbye) if goodbye.refusal == Refusal::Version), "{heard:?}");
+        assert!(matches!(&received, Heard::Goodbye(goodbye) if goodbye.refusal == Refusal::Version), "{received:?}");
         return;
     }
-    assert!(matches!(heard, Heard::Welcome), "{heard:?}");
-    let heard = send("ask for the map");
-    assert!(matches!(heard, Heard::Answer(_, Response::Map(_))), "{heard:?}");
+    assert!(matches!(received, Heard::Welcome), "{received:?}");
+    let received = send("ask for the map");
+    assert!(matches!(received, Heard::Answer(_, Response::Map(_))), "{received:?}");
 }
 
 #[test]
@@ -100,7 +104,8 @@ fn the_vectors_of_every_release_mean_the_same() {
 #[test]
 fn a_changed_vector_is_found() {
     let old = today(VECTORS);
-    let position = |name: &str| old["frames"].as_array().unwrap().iter().position(|it| it["name"] == name).unwrap();
+    let position =
+        |name: &str| old["frames"].as_array().unwrap().iter().position(|frame| frame["name"] == name).unwrap();
     let edited = |pointer: &str, edit: fn(&mut Value)| {
         let mut new = old.clone();
         edit(new.pointer_mut(pointer).unwrap());

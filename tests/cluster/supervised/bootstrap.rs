@@ -96,9 +96,12 @@ fn a_waiting_node_is_reported_although_another_is_down() {
     let site = Site::empty("waiting-and-down", &ALL, "");
     let _nodes = [1, 2].map(|node| site.boot(node, "volumes"));
     let output = site.scratch.run(&["status", "--timeout", "3s"]);
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert_eq!(output.status.code(), Some(3), "{said}");
-    assert!(said.contains(WAITS) && !said.contains("drachma up") && !said.contains("no node responded"), "{said}");
+    let printed = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(3), "{printed}");
+    assert!(
+        printed.contains(WAITS) && !printed.contains("drachma up") && !printed.contains("no node responded"),
+        "{printed}"
+    );
 }
 
 #[test]

@@ -25,62 +25,62 @@ const VOTERS: [NodeId; 3] = [NodeId(3), NodeId(4), NodeId(5)];
 const EVERYWHERE: &str = "in force on 5 of 5 nodes";
 
 /// The status with which a node's HTTP API responds to a token.
-pub(super) fn status(rig: &Rig, node: NodeId, token: &str) -> u16 {
-    let stream = TcpStream::connect(rig.http(node).trim_start_matches("http://")).unwrap();
+pub(super) fn status(cluster: &Rig, node: NodeId, token: &str) -> u16 {
+    let stream = TcpStream::connect(cluster.http(node).trim_start_matches("http://")).unwrap();
     get(stream, "/v1/whoami", &bearer(token))["HTTP/1.1 ".len()..][..3].parse().unwrap()
 }
 
-fn statuses(rig: &Rig, token: &str) -> Vec<u16> {
-    rig.nodes().into_iter().map(|node| status(rig, node, token)).collect()
+fn statuses(cluster: &Rig, token: &str) -> Vec<u16> {
+    cluster.nodes().into_iter().map(|node| status(cluster, node, token)).collect()
 }
 
-fn new_token(rig: &Rig, arguments: &str) -> String {
-    let said = rig.says(0, &format!("access token create {arguments}"));
-    assert!(said.contains(EVERYWHERE), "{said}");
-    said.lines().next().unwrap().to_owned()
+fn new_token(cluster: &Rig, arguments: &str) -> String {
+    let output = cluster.says(0, &format!("access token create {arguments}"));
+    assert!(output.contains(EVERYWHERE), "{output}");
+    output.lines().next().unwrap().to_owned()
 }
 
 /// Runs a change that some nodes miss. It waits for them as long as its timeout.
 #[track_caller]
-fn partly(rig: &Rig, line: &str, parts: &[&str]) {
-    let output = rig.cli(&line.split(' ').chain(["--timeout", "4s"]).collect::<Vec<_>>());
-    let said = text(&output.stderr);
-    assert!(output.status.code() == Some(3) && parts.iter().all(|part| said.contains(part)), "{line}: {output:?}");
+fn partly(cluster: &Rig, line: &str, parts: &[&str]) {
+    let output = cluster.cli(&line.split(' ').chain(["--timeout", "4s"]).collect::<Vec<_>>());
+    let printed = text(&output.stderr);
+    assert!(output.status.code() == Some(3) && parts.iter().all(|part| printed.contains(part)), "{line}: {output:?}");
 }
 
 /// Does not wait for the node to catch up, which needs a leader.
-fn start(rig: &mut Rig, node: NodeId) {
-    rig.cluster.start(node).unwrap();
-    rig.runtime.block_on(rig.cluster.wait_ready(node, PATIENCE)).unwrap();
+fn start(cluster: &mut Rig, node: NodeId) {
+    cluster.cluster.start(node).unwrap();
+    cluster.runtime.block_on(cluster.cluster.wait_ready(node, PATIENCE)).unwrap();
 }
 
 #[test]
 fn one_command_changes_the_users_of_all_nodes() {
     let text = configuration(5, &[&[1], &[2]]).replace("[placement]\n", "[placement]\nnodes = ['n3', 'n4', 'n5']\n");
-    let mut rig = Rig::with_http("access-list", &(text + "[chaos]\nallowed = true\n"));
-    rig.expect(0, "access export", "# Access list g0/1");
-    let in_file = rig.owner_token();
-    assert_eq!(statuses(&rig, &in_file), [200; 5]);
-    new_token(&rig, "shop --role poster");
+    let mut cluster = Rig::with_http("access-list", &(text + "[chaos]\nallowed = true\n"));
+    cluster.expect(0, "access export", "# Access list g0/1");
+    let in_file = cluster.owner_token();
+    assert_eq!(statuses(&cluster, &in_file), [200; 5]);
+    new_token(&cluster, "shop --role poster");
 
-    changes_are_in_force_when_the_command_ends(&rig, &in_file);
-    only_an_admin_changes_the_list_and_stays_one(&rig);
-    let denied = a_node_that_is_cut_off_says_so_and_is_reached_directly(&rig);
-    a_start_waits_for_the_newest_list(&mut rig);
-    let kept = new_token(&rig, "shop");
-    a_node_without_its_list_admits_only_a_rescuer(&mut rig, [&in_file, &denied, &kept]);
+    changes_are_in_force_when_the_command_ends(&cluster, &in_file);
+    only_an_admin_changes_the_list_and_stays_one(&cluster);
+    let denied = a_node_that_is_cut_off_says_so_and_is_reached_directly(&cluster);
+    a_start_waits_for_the_newest_list(&mut cluster);
+    let kept = new_token(&cluster, "shop");
+    a_node_without_its_list_admits_only_a_rescuer(&mut cluster, [&in_file, &denied, &kept]);
 
     // The new group counts from 1 again, and its list must still replace the old one.
-    partly(&rig, &format!("access token revoke {denied}"), &["no leader", "directly: in force on 3 of 5 nodes"]);
-    assert_eq!(status(&rig, N1, &denied), 401);
+    partly(&cluster, &format!("access token revoke {denied}"), &["no leader", "directly: in force on 3 of 5 nodes"]);
+    assert_eq!(status(&cluster, N1, &denied), 401);
     partly(
-        &rig,
+        &cluster,
         "cluster placement reset --yes",
         &["access list g1000/1: in force on 3 of 5 nodes", "n4: no response"],
     );
-    assert_eq!(status(&rig, N1, &kept), 200);
-    partly(&rig, &format!("access token revoke {kept}"), &["g1000/2: in force on 3 of 5 nodes"]);
-    assert_eq!([N1, N2, VOTERS[0]].map(|node| status(&rig, node, &kept)), [401; 3]);
+    assert_eq!(status(&cluster, N1, &kept), 200);
+    partly(&cluster, &format!("access token revoke {kept}"), &["g1000/2: in force on 3 of 5 nodes"]);
+    assert_eq!([N1, N2, VOTERS[0]].map(|node| status(&cluster, node, &kept)), [401; 3]);
 }
 
 #[test]
@@ -98,135 +98,135 @@ fn a_new_cluster_with_the_same_certificates_keeps_their_revocations() {
 
 #[test]
 fn a_rescuer_replaces_a_first_list_that_all_nodes_have_lost() {
-    let mut rig = Rig::with_http("lost-first-list", &configuration(1, &[&[1], &[1]]));
-    rig.cluster.kill(N1).unwrap();
+    let mut cluster = Rig::with_http("lost-first-list", &configuration(1, &[&[1], &[1]]));
+    cluster.cluster.kill(N1).unwrap();
     for name in ["access", "twins/access"] {
-        fs::remove_file(data::directory(rig.cluster.data(), N1).join(name)).unwrap();
+        fs::remove_file(data::directory(cluster.cluster.data(), N1).join(name)).unwrap();
     }
-    let tls = rig.cluster.tls();
+    let tls = cluster.cluster.tls();
     files::write(&tls.access(), &(fs::read_to_string(tls.access()).unwrap() + "rescue = true\n")).unwrap();
-    start(&mut rig, N1);
-    assert_eq!(status(&rig, N1, &rig.owner_token()), 503, "although the node's file has the token");
-    rig.expect(0, &format!("access apply {}", tls.last_list().display()), "access list g0/2");
-    assert_eq!(status(&rig, N1, &rig.owner_token()), 200);
+    start(&mut cluster, N1);
+    assert_eq!(status(&cluster, N1, &cluster.owner_token()), 503, "although the node's file has the token");
+    cluster.expect(0, &format!("access apply {}", tls.last_list().display()), "access list g0/2");
+    assert_eq!(status(&cluster, N1, &cluster.owner_token()), 200);
 }
 
-fn changes_are_in_force_when_the_command_ends(rig: &Rig, in_file: &str) {
-    let file = fs::read_to_string(rig.cluster.tls().access()).unwrap();
-    assert_eq!([in_file, &new_token(rig, "shop")].map(|token| statuses(rig, token)), [[200; 5]; 2]);
+fn changes_are_in_force_when_the_command_ends(cluster: &Rig, in_file: &str) {
+    let file = fs::read_to_string(cluster.cluster.tls().access()).unwrap();
+    assert_eq!([in_file, &new_token(cluster, "shop")].map(|token| statuses(cluster, token)), [[200; 5]; 2]);
     let begun = Instant::now();
-    rig.expect(0, &format!("access token revoke {in_file}"), EVERYWHERE);
+    cluster.expect(0, &format!("access token revoke {in_file}"), EVERYWHERE);
     println!("the revocation took {:?}", begun.elapsed());
-    assert_eq!(statuses(rig, in_file), [401; 5]);
+    assert_eq!(statuses(cluster, in_file), [401; 5]);
 
-    rig.expect(0, "access cert user till --role poster", EVERYWHERE);
-    let till = rig.client_as("till");
-    let pay = |id| rig.block_on(till.transfer(transfer(id, 2, 1002, 1), None)).status;
+    cluster.expect(0, "access cert user till --role poster", EVERYWHERE);
+    let till = cluster.client_as("till");
+    let pay = |id| cluster.block_on(till.transfer(transfer(id, 2, 1002, 1), None)).status;
     assert_eq!(pay(2), Status::Committed);
     let demote =
-        rig.edited_access(|list| list.replace("\"till\"\nroles = [\"poster\"]", "\"till\"\nroles = [\"reader\"]"));
-    rig.expect(0, &demote, EVERYWHERE);
+        cluster.edited_access(|list| list.replace("\"till\"\nroles = [\"poster\"]", "\"till\"\nroles = [\"reader\"]"));
+    cluster.expect(0, &demote, EVERYWHERE);
     assert_eq!(pay(3), Status::Denied, "on its open connection");
-    rig.expect(0, "access cert revoke till", EVERYWHERE);
+    cluster.expect(0, "access cert revoke till", EVERYWHERE);
     assert_eq!(pay(4), Status::Unavailable);
-    assert_refused(rig.connect_with(&rig.identity("till")), "is revoked in the access list");
-    rig.expect(2, &demote, "no export of the present list");
-    rig.says(0, "access cert renew till");
-    rig.client_as("till");
-    assert_eq!(fs::read_to_string(rig.cluster.tls().access()).unwrap(), file);
+    assert_refused(cluster.connect_with(&cluster.identity("till")), "is revoked in the access list");
+    cluster.expect(2, &demote, "no export of the present list");
+    cluster.says(0, "access cert renew till");
+    cluster.client_as("till");
+    assert_eq!(fs::read_to_string(cluster.cluster.tls().access()).unwrap(), file);
 }
 
-fn only_an_admin_changes_the_list_and_stays_one(rig: &Rig) {
-    rig.expect(0, "access cert user ops --role operator", EVERYWHERE);
-    rig.expect(0, "access cert user keys --role admin", EVERYWHERE);
-    let by = |user: &str, line: &str| format!("{line} --identity {}", rig.identity(user).display());
-    rig.expect(1, &by("ops", "access token create thief --role manager"), "needs the role admin");
-    rig.expect(1, &by("till", "access export"), "needs the role admin");
+fn only_an_admin_changes_the_list_and_stays_one(cluster: &Rig) {
+    cluster.expect(0, "access cert user ops --role operator", EVERYWHERE);
+    cluster.expect(0, "access cert user keys --role admin", EVERYWHERE);
+    let by = |user: &str, line: &str| format!("{line} --identity {}", cluster.identity(user).display());
+    cluster.expect(1, &by("ops", "access token create thief --role manager"), "needs the role admin");
+    cluster.expect(1, &by("till", "access export"), "needs the role admin");
     let set = OperatorCall::SetAccess(SetAccessCall { after: 0, text: String::new() });
     let deny = OperatorCall::Deny(DenyCall { denial: "certificate 1".to_owned() });
     for (user, call) in [("ops", &set), ("ops", &deny), ("n1", &set), ("n1", &deny)] {
-        assert_eq!(rig.caller_as(user, VOTERS[0]).refused(0, Call::Operator(call.clone())), Why::Denied);
+        assert_eq!(cluster.caller_as(user, VOTERS[0]).refused(0, Call::Operator(call.clone())), Why::Denied);
     }
-    rig.expect(0, &by("keys", "access token create reports --role reader"), EVERYWHERE);
+    cluster.expect(0, &by("keys", "access token create reports --role reader"), EVERYWHERE);
 
-    let demote = rig.edited_access(|list| list.replace(", \"admin\"", ""));
+    let demote = cluster.edited_access(|list| list.replace(", \"admin\"", ""));
     for line in ["access cert revoke owner", &demote] {
-        rig.expect(1, line, "your own certificate");
+        cluster.expect(1, line, "your own certificate");
     }
-    rig.says(0, "access status");
+    cluster.says(0, "access status");
 }
 
 /// Returns a token that is only revoked directly.
-fn a_node_that_is_cut_off_says_so_and_is_reached_directly(rig: &Rig) -> String {
-    let [stolen, denied] = [(); 2].map(|()| new_token(rig, "shop"));
+fn a_node_that_is_cut_off_says_so_and_is_reached_directly(cluster: &Rig) -> String {
+    let [stolen, denied] = [(); 2].map(|()| new_token(cluster, "shop"));
     let cut = |is_cut| {
         let links = vec![LinkFaults { to: N1, cut: is_cut, ..LinkFaults::default() }];
         let call = OperatorCall::Faults(FaultsCall { links, ..FaultsCall::default() });
         for node in VOTERS {
-            drop(rig.ask(node, GroupId::NONE.0, call.clone()));
+            drop(cluster.ask(node, GroupId::NONE.0, call.clone()));
         }
     };
     cut(true);
-    let revoked = rig.cli(&["access", "token", "revoke", &stolen, "--timeout", "4s"]);
+    let revoked = cluster.cli(&["access", "token", "revoke", &stolen, "--timeout", "4s"]);
     assert!(revoked.status.success() && text(&revoked.stderr).contains("n1 lacks the new list"), "{revoked:?}");
-    assert_eq!(statuses(rig, &stolen), [401; 5]);
+    assert_eq!(statuses(cluster, &stolen), [401; 5]);
     until("n1 has heard of the list from n2", || {
-        text(&rig.cli(&["cluster", "health"]).stdout).contains("serves no users")
+        text(&cluster.cli(&["cluster", "health"]).stdout).contains("serves no users")
     });
-    rig.says(3, "transfer 1 2 1 --id 77");
-    rig.revoke_directly(&denied);
+    cluster.says(3, "transfer 1 2 1 --id 77");
+    cluster.revoke_directly(&denied);
     cut(false);
-    until("n1 has the list", || rig.cli(&["access", "status"]).status.success());
-    assert!(!rig.says(0, "transfer 1 2 1 --id 77 --output json").contains("\"replayed\":true"));
+    until("n1 has the list", || cluster.cli(&["access", "status"]).status.success());
+    assert!(!cluster.says(0, "transfer 1 2 1 --id 77 --output json").contains("\"replayed\":true"));
     denied
 }
 
-fn a_start_waits_for_the_newest_list(rig: &mut Rig) {
-    let token = new_token(rig, "shop");
-    rig.cluster.kill(N2).unwrap();
-    partly(rig, &format!("access token revoke {token}"), &["n2: no response"]);
-    start(rig, N2);
-    assert_eq!(status(rig, N2, &token), 401);
+fn a_start_waits_for_the_newest_list(cluster: &mut Rig) {
+    let token = new_token(cluster, "shop");
+    cluster.cluster.kill(N2).unwrap();
+    partly(cluster, &format!("access token revoke {token}"), &["n2: no response"]);
+    start(cluster, N2);
+    assert_eq!(status(cluster, N2, &token), 401);
 }
 
 /// Leaves n4 and n5 down.
-fn a_node_without_its_list_admits_only_a_rescuer(rig: &mut Rig, [in_file, denied, kept]: [&String; 3]) {
-    rig.cluster.kill_all(&[&VOTERS[..], &[N1, N2]].concat()).unwrap();
-    let copies = |node| ["access", "twins/access"].map(|name| data::directory(rig.cluster.data(), node).join(name));
+fn a_node_without_its_list_admits_only_a_rescuer(cluster: &mut Rig, [in_file, denied, kept]: [&String; 3]) {
+    cluster.cluster.kill_all(&[&VOTERS[..], &[N1, N2]].concat()).unwrap();
+    let copies = |node| ["access", "twins/access"].map(|name| data::directory(cluster.cluster.data(), node).join(name));
     for path in copies(N1).iter() {
         fs::remove_file(path).unwrap();
     }
     let [damaged, twin] = copies(N2);
     fs::write(&damaged, "garbage").unwrap();
-    let file = rig.cluster.tls().access();
+    let file = cluster.cluster.tls().access();
     let users = fs::read_to_string(&file).unwrap();
     files::write(&file, &format!("{users}[[user]]\nname = 'rescue'\nroles = ['admin']\nrescue = true\n")).unwrap();
-    rig.says(0, "access cert renew rescue");
-    let offline = format!("access export --offline {}", data::directory(rig.cluster.data(), N2).display());
-    let exported = rig.says(0, &offline);
+    cluster.says(0, "access cert renew rescue");
+    let offline = format!("access export --offline {}", data::directory(cluster.cluster.data(), N2).display());
+    let exported = cluster.says(0, &offline);
     assert!(exported.contains("\"till\"") && exported.matches("is only revoked directly").count() == 1, "{exported}");
     // An edit of the file would seem to work.
-    rig.expect(3, &format!("access token revoke {in_file}"), "cannot reach the cluster's access list");
+    cluster.expect(3, &format!("access token revoke {in_file}"), "cannot reach the cluster's access list");
 
     for node in [N1, N2] {
-        rig.cluster.start(node).unwrap();
+        cluster.cluster.start(node).unwrap();
     }
     for node in [N1, N2] {
-        start(rig, node);
+        start(cluster, node);
     }
-    assert_eq!([in_file, kept].map(|token| status(rig, N1, token)), [503; 2]);
-    assert_eq!([in_file, denied, kept].map(|token| status(rig, N2, token)), [401, 401, 200]);
+    assert_eq!([in_file, kept].map(|token| status(cluster, N1, token)), [503; 2]);
+    assert_eq!([in_file, denied, kept].map(|token| status(cluster, N2, token)), [401, 401, 200]);
     assert_eq!(fs::read(damaged).unwrap(), fs::read(twin).unwrap());
-    let mut line = rig.line_as("owner", N1);
+    let mut line = cluster.line_as("owner", N1);
     line.say(&hello_frame(&client_hello()));
     assert_eq!(line.refusal(), Refusal::Overloaded, "so that its client tries another node");
-    rig.caller_as("rescue", N1);
+    cluster.caller_as("rescue", N1);
 
-    start(rig, VOTERS[0]);
-    until("n1 has the list again", || status(rig, N1, kept) == 200);
-    assert_eq!(status(rig, N1, in_file), 401);
+    start(cluster, VOTERS[0]);
+    until("n1 has the list again", || status(cluster, N1, kept) == 200);
+    assert_eq!(status(cluster, N1, in_file), 401);
     assert!(
-        text(&rig.cli(&["cluster", "health", "--timeout", "2s"]).stdout)
+        text(&cluster.cli(&["cluster", "health", "--timeout", "2s"]).stdout)
             .contains("admits rescue beside the access list")
     );
 }

@@ -11,40 +11,40 @@ use super::{N1, one_node};
 use crate::support::{Rig, configuration, content, text, transfer, until};
 
 /// A cluster that has made a payment, and three tokens of one user.
-fn cluster(name: &str) -> (Rig, [String; 3]) {
-    let rig = Rig::with_http(name, &configuration(1, &[&[1], &[1]]));
-    let tokens = rig.tokens(["shop --role poster", "shop", "shop"]);
-    let paid = rig.block_on(rig.client_as("owner").transfer(transfer(7, 1, 1001, 1), None));
+fn start_cluster(name: &str) -> (Rig, [String; 3]) {
+    let cluster = Rig::with_http(name, &configuration(1, &[&[1], &[1]]));
+    let tokens = cluster.tokens(["shop --role poster", "shop", "shop"]);
+    let paid = cluster.block_on(cluster.client_as("owner").transfer(transfer(7, 1, 1001, 1), None));
     assert_eq!(paid.status, Status::Committed);
-    (rig, tokens)
+    (cluster, tokens)
 }
 
 /// Revokes the second token in the list, and the third directly.
-fn revoke(rig: &Rig, [_, listed, direct]: &[String; 3]) {
-    rig.revoke_directly(direct);
-    rig.says(0, &format!("access token revoke {listed}"));
+fn revoke(cluster: &Rig, [_, listed, direct]: &[String; 3]) {
+    cluster.revoke_directly(direct);
+    cluster.says(0, &format!("access token revoke {listed}"));
 }
 
 /// Prepares a cluster with TLS. Returns the command's remarks, and the new configuration if there is one.
-fn prepare(rig: &Rig, options: &str) -> (String, Option<String>) {
-    rig.scratch.file("shape.toml", &one_node());
+fn prepare(cluster: &Rig, options: &str) -> (String, Option<String>) {
+    cluster.scratch.file("shape.toml", &one_node());
     let line = format!("--config shape.toml backup restore {options} --prepare new.toml");
-    let output = rig.scratch.run(&line.split(' ').collect::<Vec<_>>());
-    let written = fs::read_to_string(rig.scratch.path("new.toml")).ok();
-    if let Ok(file) = fs::metadata(rig.scratch.path("new.toml")) {
+    let output = cluster.scratch.run(&line.split(' ').collect::<Vec<_>>());
+    let written = fs::read_to_string(cluster.scratch.path("new.toml")).ok();
+    if let Ok(file) = fs::metadata(cluster.scratch.path("new.toml")) {
         assert_eq!(file.mode() & 0o777, 0o600);
     }
-    assert_eq!(output.status.success(), fs::remove_file(rig.scratch.path("new.toml")).is_ok(), "{output:?}");
+    assert_eq!(output.status.success(), fs::remove_file(cluster.scratch.path("new.toml")).is_ok(), "{output:?}");
     (text(&output.stderr), written)
 }
 
-fn statuses(rig: &Rig, tokens: &[String; 3]) -> [u16; 3] {
-    tokens.each_ref().map(|token| status(rig, N1, token))
+fn statuses(cluster: &Rig, tokens: &[String; 3]) -> [u16; 3] {
+    tokens.each_ref().map(|token| status(cluster, N1, token))
 }
 
 #[test]
 fn a_restore_to_an_earlier_moment_has_the_newest_users_of_a_continuous_backup() {
-    let (old, tokens) = cluster("users-followed");
+    let (old, tokens) = start_cluster("users-followed");
     old.add_users(&["copier --role backup", "viewer --role reader --keys all"]);
     let backup = format!("{} --key {}", old.scratch.path("saved"), old.scratch.file("key", &"7".repeat(64)));
     let as_user = |user| format!("backup {backup} --identity {}", old.identity(user).display());
@@ -64,8 +64,8 @@ fn a_restore_to_an_earlier_moment_has_the_newest_users_of_a_continuous_backup() 
 
     old.expect(0, &format!("access export --backup {backup}"), "is only revoked directly");
     assert!(prepare(&old, &format!("{backup} --access data/tls/access.last")).0.contains("is only revoked directly"));
-    let (said, prepared) = prepare(&old, &format!("{backup} --before 7"));
-    assert!(["g0/7, as of 20", " ago)", "1 direct revocation"].iter().all(|part| said.contains(part)), "{said}");
+    let (output, prepared) = prepare(&old, &format!("{backup} --before 7"));
+    assert!(["g0/7, as of 20", " ago)", "1 direct revocation"].iter().all(|part| output.contains(part)), "{output}");
     let new = Rig::with_http("users-restored", &prepared.unwrap());
     assert_eq!(statuses(&new, &tokens), [200, 401, 401], "from its first start");
     new.says(0, &format!("backup restore {backup}"));
@@ -87,16 +87,16 @@ fn a_file_overrides_the_list_and_is_required_for_a_backup_without_one() {
     plain.says(0, "backup saved");
     plain.expect(0, "backup verify saved", "20000");
     plain.expect(0, "backup verify saved", "no access list");
-    let (said, prepared) = prepare(&plain, "saved");
-    assert!(prepared.is_none() && said.contains("--access FILE"), "{said}");
+    let (output, prepared) = prepare(&plain, "saved");
+    assert!(prepared.is_none() && output.contains("--access FILE"), "{output}");
 
-    let (secure, _) = cluster("users-overridden");
+    let (secure, _) = start_cluster("users-overridden");
     secure.says(0, "backup saved");
-    for rig in [plain, secure] {
+    for cluster in [plain, secure] {
         let with_role = |role: &str| {
             let users = format!("[[user]]\nname = 'chosen'\nroles = ['{role}']\n");
-            files::write(&rig.scratch.0.join("users.toml"), &users).unwrap();
-            prepare(&rig, "saved --access users.toml")
+            files::write(&cluster.scratch.0.join("users.toml"), &users).unwrap();
+            prepare(&cluster, "saved --access users.toml")
         };
         assert!(with_role("reader").0.contains("needs a user with the role admin"));
         let prepared = with_role("admin").1.unwrap();
@@ -106,28 +106,28 @@ fn a_file_overrides_the_list_and_is_required_for_a_backup_without_one() {
 
 #[test]
 fn a_recovery_takes_the_newest_users_that_survive_and_never_an_outdated_list() {
-    let (mut rig, tokens) = cluster("users-recovered");
-    rig.says(0, "backup earlier");
-    assert!(!prepare(&rig, "earlier").0.contains("will admit these"));
-    revoke(&rig, &tokens);
-    let said = prepare(&rig, "earlier").0;
+    let (mut cluster, tokens) = start_cluster("users-recovered");
+    cluster.says(0, "backup earlier");
+    assert!(!prepare(&cluster, "earlier").0.contains("will admit these"));
+    revoke(&cluster, &tokens);
+    let output = prepare(&cluster, "earlier").0;
     let revoked = tokens[1].parse::<drachma_tls::Token>().unwrap().digest().id();
     for part in [revoked.as_str(), "access.last", "--access", "another data_dir"] {
-        assert!(said.contains(part), "{said}");
+        assert!(output.contains(part), "{output}");
     }
     // The recovery must not depend on the rights of any listed user.
-    rig.edit_access(|list| list.replace("\"manager\", ", ""));
-    rig.cluster.stop_all().unwrap();
-    rig.expect(0, "backup recover --data data/n1 --backup earlier --into new --yes", "access list g0/6, as of 20");
-    let exported = rig.says(0, "access export --offline new/data/n1");
+    cluster.edit_access(|list| list.replace("\"manager\", ", ""));
+    cluster.cluster.stop_all().unwrap();
+    cluster.expect(0, "backup recover --data data/n1 --backup earlier --into new --yes", "access list g0/6, as of 20");
+    let exported = cluster.says(0, "access export --offline new/data/n1");
     let is_listed = |token: String| exported.contains(&token.parse::<drachma_tls::Token>().unwrap().digest().id());
     assert_eq!(tokens.map(is_listed), [true, false, false]);
     assert!(!exported.contains("rescue") && !exported.contains("manager"), "{exported}");
 
     for name in ["access", "twins/access"] {
-        fs::remove_file(rig.scratch.0.join("data/n1").join(name)).unwrap();
+        fs::remove_file(cluster.scratch.0.join("data/n1").join(name)).unwrap();
     }
     let again = "backup recover --data data/n1 --backup earlier --into again --yes";
-    rig.expect(2, again, "access list g0/6 is lost");
-    rig.expect(0, &format!("{again} --access data/tls/access.last"), "gets the users of");
+    cluster.expect(2, again, "access list g0/6 is lost");
+    cluster.expect(0, &format!("{again} --access data/tls/access.last"), "gets the users of");
 }

@@ -73,36 +73,36 @@ fn clients_that_reconnect_at_once_cause_no_election() {
     raise_file_limit();
     // The full test runs alone, so it can have the default timeout.
     let (count, leader_timeout) = if full() { (10_000, "\"250ms\"") } else { (600, "\"1s\"") };
-    let mut rig = Rig::start("reconnect", &one_group().replace("\"1s\"", leader_timeout));
-    let payer = Payer::start(rig.cluster.client_options(Some(PATIENCE)));
-    let leader = rig.leader(1);
-    let elections = |node| match rig.ask(node, 1, OperatorCall::LeaderStatus(NoArguments {})) {
+    let mut cluster = Rig::start("reconnect", &one_group().replace("\"1s\"", leader_timeout));
+    let payer = Payer::start(cluster.cluster.client_options(Some(PATIENCE)));
+    let leader = cluster.leader(1);
+    let elections = |node| match cluster.ask(node, 1, OperatorCall::LeaderStatus(NoArguments {})) {
         OperatorAnswer::LeaderStatus(status) => status.elections + status.pre_votes,
         other => panic!("{other:?}"),
     };
-    let elections = || rig.nodes().into_iter().map(elections).sum::<u64>();
+    let elections = || cluster.nodes().into_iter().map(elections).sum::<u64>();
     let before = elections();
-    let memory = resident(rig.pid(leader));
+    let memory = resident(cluster.pid(leader));
     let begun = Instant::now();
-    let credentials = Arc::new(Credentials::load(&rig.identity("owner")).unwrap());
+    let credentials = Arc::new(Credentials::load(&cluster.identity("owner")).unwrap());
     let turn = Arc::new(Mutex::new(()));
     let (running, runs) = mpsc::channel();
-    let address = rig.address(leader);
-    let own = rig.identity("n1");
+    let address = cluster.address(leader);
+    let own = cluster.identity("n1");
     let node = std::thread::spawn(move || connect_as_node(&address, &own, &runs));
-    let _connected = rig.block_on(async {
+    let _connected = cluster.block_on(async {
         let clients: JoinSet<_> = (0..count)
-            .map(|n| reconnect(1 + (n % 100) as u8, rig.address(leader), credentials.clone(), turn.clone()))
+            .map(|n| reconnect(1 + (n % 100) as u8, cluster.address(leader), credentials.clone(), turn.clone()))
             .collect();
         timeout(4 * PATIENCE, clients.join_all()).await.expect("all clients get in")
     });
-    let grown = resident(rig.pid(leader)).saturating_sub(memory);
+    let grown = resident(cluster.pid(leader)).saturating_sub(memory);
     println!("{count} clients in {:?}; the leader has grown by {} bytes for each", begun.elapsed(), grown / count);
     drop(running);
     println!("the slowest handshake of a node took {:?}", node.join().expect("a node always gets in"));
     payer.stop();
     assert_eq!(elections(), before);
-    assert!(rig.count(leader, "clients_open") >= count);
+    assert!(cluster.count(leader, "clients_open") >= count);
     assert!(grown < 48 * MIB as u64 + count * PER_TLS_CONNECTION);
 }
 
@@ -110,45 +110,45 @@ fn clients_that_reconnect_at_once_cause_no_election() {
 fn strangers_and_a_crowd_of_one_user_keep_out_neither_nodes_nor_other_users() {
     raise_file_limit();
     let scratch = Scratch::new("tls-few-files");
-    let mut rig = Rig::start_as(&with_few_files(&scratch, 400), "tls-places", &one_group());
-    rig.add_users(&["greedy --role reader"]);
-    let leader = rig.leader(1);
+    let mut cluster = Rig::start_as(&with_few_files(&scratch, 400), "tls-places", &one_group());
+    cluster.add_users(&["greedy --role reader"]);
+    let leader = cluster.leader(1);
     let mut crowd = Vec::new();
     until("one user has taken all places", || {
-        crowd.extend((0..30).map(|_| rig.line_as("greedy", leader)).filter_map(|mut line| {
+        crowd.extend((0..30).map(|_| cluster.line_as("greedy", leader)).filter_map(|mut line| {
             line.say(&hello_frame(&client_hello()));
             matches!(line.hear(), Heard::Welcome).then_some(line)
         }));
-        rig.count(leader, "connections_refused") + rig.count(leader, "clients_gave_way") > 0
+        cluster.count(leader, "connections_refused") + cluster.count(leader, "clients_gave_way") > 0
     });
-    rig.caller_as("owner", leader);
+    cluster.caller_as("owner", leader);
 
     // Strangers that say nothing, half of their first message, or all of it.
-    let first = rig.line(leader).sealed(&[]);
+    let first = cluster.line(leader).sealed(&[]);
     for length in [0, 100, first.len()].repeat(100) {
-        let line = Line::open(&rig.address(leader));
+        let line = Line::open(&cluster.address(leader));
         let _ = line.stream().write(&first[..length]);
         crowd.push(line);
     }
-    let followers: Vec<NodeId> = rig.nodes().into_iter().filter(|node| *node != leader).collect();
-    rig.cluster.kill_all(&followers).unwrap();
-    rig.cluster.start(followers[0]).unwrap();
-    Payer::start(rig.cluster.client_options(Some(PATIENCE))).stop();
-    assert!(rig.count(leader, "others_gave_way") > 200);
+    let followers: Vec<NodeId> = cluster.nodes().into_iter().filter(|node| *node != leader).collect();
+    cluster.cluster.kill_all(&followers).unwrap();
+    cluster.cluster.start(followers[0]).unwrap();
+    Payer::start(cluster.cluster.client_options(Some(PATIENCE))).stop();
+    assert!(cluster.count(leader, "others_gave_way") > 200);
 }
 
 #[test]
 fn unfinished_frames_of_one_user_leave_room_for_those_of_others() {
-    let rig = Rig::start("tls-partial", &one_node());
-    rig.add_users(&["greedy --role reader"]);
+    let cluster = Rig::start("tls-partial", &one_node());
+    cluster.add_users(&["greedy --role reader"]);
     let frame = raw_frame(Kind::Request as u16, 1, &vec![0; 4 * MIB - 100]);
-    let before = rig.count(N1, "clients_open");
-    let mut crowd: Vec<Line> = (0..40).map(|_| rig.caller_as("greedy", N1)).collect();
+    let before = cluster.count(N1, "clients_open");
+    let mut crowd: Vec<Line> = (0..40).map(|_| cluster.caller_as("greedy", N1)).collect();
     for line in &mut crowd {
         line.say(&frame[..3 * MIB]);
     }
-    until("the user has at most half of 128 MiB", || rig.count(N1, "clients_open") <= before + 64 / 3);
-    let mut other = rig.caller_as("owner", N1);
+    until("the user has at most half of 128 MiB", || cluster.count(N1, "clients_open") <= before + 64 / 3);
+    let mut other = cluster.caller_as("owner", N1);
     other.say(&frame);
     assert_eq!(other.refusal(), Refusal::Malformed, "the whole frame was read; only its body is wrong");
 }

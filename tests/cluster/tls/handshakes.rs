@@ -33,25 +33,27 @@ fn send_last(line: &Line, bytes: &[u8]) -> Vec<u8> {
 
 #[test]
 fn only_a_valid_certificate_with_the_exact_name_is_accepted() {
-    let mut rig = Rig::start("certificates", &one_node());
+    let mut cluster = Rig::start("certificates", &one_node());
     let company = Company::new();
-    rig.edit_identities(|_, text| text + company.root());
-    let authority = std::fs::read_to_string(rig.identity("ca")).unwrap();
+    cluster.edit_identities(|_, text| text + company.root());
+    let authority = std::fs::read_to_string(cluster.identity("ca")).unwrap();
     let greet = |identity: &str| {
-        let mut line = Line::open(&rig.address(N1)).with_tls(unchecked(&authority, Some(identity)));
+        let mut line = Line::open(&cluster.address(N1)).with_tls(unchecked(&authority, Some(identity)));
         line.say(&hello_frame(&client_hello()));
         line.hear()
     };
     let owner = |change: fn(&mut CertificateParams)| company.issue_with(&["owner.user.drachma"], change);
     assert!(matches!(greet(&owner(|_| {})), Heard::Welcome));
-    let expired = owner(|it| it.not_after = date_time_ymd(2001, 1, 1));
+    let expired = owner(|params| params.not_after = date_time_ymd(2001, 1, 1));
     for (what, identity) in [
         ("expired", expired.clone()),
-        ("not valid yet", owner(|it| it.not_before = date_time_ymd(3001, 1, 1))),
-        ("only for servers", owner(|it| it.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth])),
+        ("not valid yet", owner(|params| params.not_before = date_time_ymd(3001, 1, 1))),
+        ("only for servers", owner(|params| params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth])),
         (
             "64 KiB",
-            owner(|it| it.custom_extensions = vec![CustomExtension::from_oid_content(&[2, 9], vec![0; 65_536])]),
+            owner(|params| {
+                params.custom_extensions = vec![CustomExtension::from_oid_content(&[2, 9], vec![0; 65_536])]
+            }),
         ),
         ("a chain of 20", owner(|_| {}) + &company.root().repeat(17)),
         ("another key", rcgen::KeyPair::generate().unwrap().serialize_pem() + &owner(|_| {})),
@@ -63,13 +65,13 @@ fn only_a_valid_certificate_with_the_exact_name_is_accepted() {
         company.issue(&["*.user.drachma"]),
         company.issue(&["owner.user.drachma.example.com"]),
         company.issue(&["owner.user.drachma", "n1.node.drachma"]),
-        company.issue_with(&[], |it| it.distinguished_name.push(DnType::CommonName, "owner.user.drachma")),
+        company.issue_with(&[], |params| params.distinguished_name.push(DnType::CommonName, "owner.user.drachma")),
     ] {
         assert!(matches!(greet(&identity), Heard::Goodbye(word) if word.refusal == Refusal::Stranger));
     }
     let of_node = |name, days: i64| {
         let since = Duration::from_secs((drachma_tls::now() - days * drachma_tls::DAY).cast_unsigned());
-        greet(&company.issue_with(&[name], |it| it.not_before = date_time_ymd(1970, 1, 1) + since))
+        greet(&company.issue_with(&[name], |params| params.not_before = date_time_ymd(1970, 1, 1) + since))
     };
     assert!(matches!(of_node("n7.node.drachma", 3), Heard::Welcome), "a new node may ask to join");
     assert!(matches!(of_node("n7.node.drachma", 5), Heard::Goodbye(word) if word.text.contains("n7 has expired")));
@@ -80,16 +82,16 @@ fn only_a_valid_certificate_with_the_exact_name_is_accepted() {
         (company.issue(&["mallory.user.drachma"]), "mallory.user.drachma is not in the access list"),
         (unknown.unwrap(), "not from a CA that the node trusts"),
     ] {
-        files::write(&rig.identity("other"), &(identity + &authority)).unwrap();
-        assert_refused(rig.connect_with(&rig.identity("other")), why);
+        files::write(&cluster.identity("other"), &(identity + &authority)).unwrap();
+        assert_refused(cluster.connect_with(&cluster.identity("other")), why);
     }
-    rig.assert_unharmed();
+    cluster.assert_unharmed();
 }
 
 #[test]
 fn a_handshake_that_is_cut_slow_or_too_old_leaves_nothing_behind() {
-    let mut rig = Rig::start("handshakes", &one_node());
-    let mut slow = rig.line(N1);
+    let mut cluster = Rig::start("handshakes", &one_node());
+    let mut slow = cluster.line(N1);
     let first = slow.sealed(&[]);
     slow.stream().set_read_timeout(Some(Duration::from_secs(1))).unwrap();
     std::thread::scope(|scope| {
@@ -100,15 +102,15 @@ fn a_handshake_that_is_cut_slow_or_too_old_leaves_nothing_behind() {
             move || first.iter().take(30).take_while(is_open).count()
         });
         for length in 0..=first.len() {
-            send_last(&Line::open(&rig.address(N1)), &first[..length]);
+            send_last(&Line::open(&cluster.address(N1)), &first[..length]);
         }
         assert!(sent.join().unwrap() < 30);
     });
     // The completed ones are not counted here, because the test's own clients connect to refresh their maps.
-    let failed = rig.count(N1, "handshakes_failed");
+    let failed = cluster.count(N1, "handshakes_failed");
     let cuts = (1..500).step_by(23);
     for missing in cuts.clone() {
-        let mut line = rig.line(N1);
+        let mut line = cluster.line(N1);
         let mut socket = line.stream().try_clone().unwrap();
         socket.write_all(&line.sealed(&[])).unwrap();
         while line.tls().is_handshaking() {
@@ -121,20 +123,24 @@ fn a_handshake_that_is_cut_slow_or_too_old_leaves_nothing_behind() {
     // The extension `supported_versions`, changed from TLS 1.3 to 1.2.
     let mut old = first.clone();
     old[first.windows(7).position(|bytes| bytes == [0, 43, 0, 3, 2, 3, 4]).unwrap() + 6] = 3;
-    assert_eq!(send_last(&Line::open(&rig.address(N1)), &old), [21, 3, 3, 0, 2, 2, 70], "the alert protocol_version");
-    assert_eq!(rig.count(N1, "handshakes_failed"), failed + cuts.len() as u64 + 1);
-    assert!(rig.log(N1).matches("refused a connection").count() < first.len() / 2, "the log is rate-limited");
-    rig.assert_unharmed();
+    assert_eq!(
+        send_last(&Line::open(&cluster.address(N1)), &old),
+        [21, 3, 3, 0, 2, 2, 70],
+        "the alert protocol_version"
+    );
+    assert_eq!(cluster.count(N1, "handshakes_failed"), failed + cuts.len() as u64 + 1);
+    assert!(cluster.log(N1).matches("refused a connection").count() < first.len() / 2, "the log is rate-limited");
+    cluster.assert_unharmed();
 }
 
 #[test]
 fn damaged_records_end_the_connection_and_are_never_executed() {
-    let mut rig = Rig::start("records", &one_node());
-    // Not `Rig::count`, during which the rig's clients run, and may ask for the map.
-    let mut observer = rig.caller(N1);
-    for at in 0..rig.caller(N1).sealed(&ping(1)).len() {
+    let mut cluster = Rig::start("records", &one_node());
+    // Not `Rig::count`, during which the test cluster's clients run, and may ask for the map.
+    let mut observer = cluster.caller(N1);
+    for at in 0..cluster.caller(N1).sealed(&ping(1)).len() {
         for is_cut in [false, true] {
-            let mut line = rig.caller(N1);
+            let mut line = cluster.caller(N1);
             let mut record = line.sealed(&ping(1));
             match at {
                 _ if is_cut => record.truncate(at),
@@ -147,14 +153,14 @@ fn damaged_records_end_the_connection_and_are_never_executed() {
             assert_eq!(observer.count("requests"), before + 1, "byte {at}: only the request for this counter");
         }
     }
-    let mut line = rig.caller(N1);
+    let mut line = cluster.caller(N1);
     let record = line.sealed(&ping(1));
     line.stream().write_all(&record).unwrap();
     assert!(matches!(line.hear(), Heard::Answer(1, _)));
     line.stream().write_all(&record).unwrap();
     assert!(matches!(line.hear(), Heard::Closed), "a replay");
 
-    let mut line = rig.caller(N1);
+    let mut line = cluster.caller(N1);
     line.tls().refresh_traffic_keys().unwrap();
     line.say(&ping(1));
     assert!(matches!(line.hear(), Heard::Answer(1, _)), "one key update is normal");
@@ -163,13 +169,13 @@ fn damaged_records_end_the_connection_and_are_never_executed() {
     }
     line.say(&ping(2));
     assert!(matches!(line.hear(), Heard::Closed), "a flood of key updates");
-    rig.assert_unharmed();
+    cluster.assert_unharmed();
 }
 
 #[test]
 fn frames_are_independent_of_records() {
-    let mut rig = Rig::secure("frames-in-records", &[]);
-    let mut line = rig.caller(N1);
+    let mut cluster = Rig::secure("frames-in-records", &[]);
+    let mut line = cluster.caller(N1);
     for byte in ping(7).iter() {
         assert!(line.say(&[*byte]));
     }
@@ -177,23 +183,23 @@ fn frames_are_independent_of_records() {
     // Enough to fill the socket before the responses are read.
     const PINGS: u64 = 200_000;
     line.say(&(0..PINGS).flat_map(ping).collect::<Vec<u8>>());
-    until("all are answered", || rig.count(N1, "responses") > PINGS);
+    until("all are answered", || cluster.count(N1, "responses") > PINGS);
     assert!((0..PINGS).all(|sent| matches!(line.hear(), Heard::Answer(answered, _) if answered == sent)));
     let batch: Vec<_> = (1..=8_000).map(|n| transfer(n, 20 + n % 2, 21 - n % 2, 1)).collect();
-    assert!(rig.block_on(rig.client.transfers(&batch, None)).iter().all(|answer| answer.status.is_final()));
-    rig.assert_unharmed();
+    assert!(cluster.block_on(cluster.client.transfers(&batch, None)).iter().all(|answer| answer.status.is_final()));
+    cluster.assert_unharmed();
 }
 
 #[test]
 fn a_client_with_an_identity_never_falls_back_to_plain() {
-    let rig = Rig::start("plain", &configuration(1, &[&[1], &[1]]));
+    let cluster = Rig::start("plain", &configuration(1, &[&[1], &[1]]));
     let scratch = Scratch::new("plain-identity");
     files::write(&scratch.0.join("a.pem"), &Company::new().issue(&["a.user.drachma"])).unwrap();
-    assert_refused(rig.connect_with(&scratch.0.join("a.pem")), "the node does not use TLS");
-    assert_refused(rig.connect_with(&scratch.0.join("b.pem")), "b.pem: cannot read it");
+    assert_refused(cluster.connect_with(&scratch.0.join("a.pem")), "the node does not use TLS");
+    assert_refused(cluster.connect_with(&scratch.0.join("b.pem")), "b.pem: cannot read it");
     scratch.file("secure.toml", &one_node());
     scratch.refused(
-        &["node", "ping", "--config", "secure.toml", "--endpoints", &rig.address(N1)],
+        &["node", "ping", "--config", "secure.toml", "--endpoints", &cluster.address(N1)],
         2,
         &["requires TLS"],
     );

@@ -26,13 +26,13 @@ use crate::support::{Rig, raw_command, transfer};
 const SECOND_LEDGER: [u128; 2] = [100_001, 200_001];
 
 /// One node with two groups, accounts in two ledgers, and these users.
-fn rig(name: &str, users: &[&str]) -> Rig {
-    let rig = Rig::start(name, &super::one_node());
-    rig.add_users(users);
+fn start_cluster(name: &str, users: &[&str]) -> Rig {
+    let cluster = Rig::start(name, &super::one_node());
+    cluster.add_users(users);
     let accounts =
         SECOND_LEDGER.map(|id| NewAccount { id: AccountId(id), ledger: 2, code: 1, ..NewAccount::default() });
-    assert!(rig.block_on(rig.client.create_accounts(&accounts, None)).iter().all(Result::is_ok));
-    rig
+    assert!(cluster.block_on(cluster.client.create_accounts(&accounts, None)).iter().all(Result::is_ok));
+    cluster
 }
 
 fn transaction(id: u128, operations: Vec<Operation>) -> Transaction {
@@ -101,27 +101,27 @@ fn calls() -> Vec<(&'static str, Call)> {
 #[test]
 fn every_call_by_every_role() {
     let users = UserRole::OF_DATA.map(|role| format!("{role} --role {role}"));
-    let rig = rig("roles", &users.each_ref().map(String::as_str));
+    let cluster = start_cluster("roles", &users.each_ref().map(String::as_str));
     let mut denied = 0;
     for role in ["reader", "operator", "poster", "manager"] {
-        let mut line = rig.caller_as(role, N1);
+        let mut line = cluster.caller_as(role, N1);
         for (allowed, call) in calls() {
             let response = line.answer(1, call.clone());
             assert_eq!(response.has_denial(), !allowed.contains(&role[..1]), "{role}: {call:?}: {response:?}");
             denied += u64::from(response.has_denial());
         }
     }
-    assert_eq!(rig.count(N1, "requests_denied"), denied);
-    let log = rig.log(N1);
+    assert_eq!(cluster.count(N1, "requests_denied"), denied);
+    let log = cluster.log(N1);
     assert!(log.lines().any(|line| line.contains("denied a request") && line.contains("reader")), "{log}");
     let changes = log.lines().filter(|line| line.contains("changes the cluster"));
     // The owner has added the users.
     assert_eq!(changes.filter(|line| !line.contains(r#"user="owner" group=g0 call="SetAccess""#)).count(), 3, "{log}");
-    a_restore_needs_an_operator_who_manages_everything(&rig);
+    a_restore_needs_an_operator_who_manages_everything(&cluster);
 }
 
-fn a_restore_needs_an_operator_who_manages_everything(rig: &Rig) {
-    rig.add_users(&["both --keys all --role operator,manager"]);
+fn a_restore_needs_an_operator_who_manages_everything(cluster: &Rig) {
+    cluster.add_users(&["both --keys all --role operator,manager"]);
     // The list refuses operators with bounds, but a node's own file can still have them.
     let mut file = String::new();
     for (user, bounds) in
@@ -129,28 +129,29 @@ fn a_restore_needs_an_operator_who_manages_everything(rig: &Rig) {
     {
         file += &format!("[[user]]\nname = '{user}'\nroles = ['operator', 'manager']\nrescue = true\n{bounds}\n");
     }
-    drachma_tls::files::write(&rig.cluster.tls().access(), &file).unwrap();
-    rig.says(0, "access cert renew ledgers keys names");
-    crate::support::until("the node has read its file", || rig.count(N1, "tls_reloads") > 0);
+    drachma_tls::files::write(&cluster.cluster.tls().access(), &file).unwrap();
+    cluster.says(0, "access cert renew ledgers keys names");
+    crate::support::until("the node has read its file", || cluster.count(N1, "tls_reloads") > 0);
     let offer = Restore::offer(ShardId(0));
     let piece =
         Piece { stream: offer.stream, number: 0, rows: Default::default(), history: Default::default(), seal: None };
     let [offer, piece] = [MoveMessage::Offer(offer), MoveMessage::Piece(piece)]
         .map(|message| Call::Operator(OperatorCall::Restore(RestoreCall::new(&message))));
     for user in ["operator", "manager", "ledgers", "keys", "names", "both"] {
-        let mut line = rig.caller_as(user, N1);
+        let mut line = cluster.caller_as(user, N1);
         for call in [&piece, &offer] {
             assert_eq!(line.answer(1, call.clone()).has_denial(), user != "both", "{user}");
         }
     }
-    let logged = || rig.log(N1).lines().filter(|line| line.contains("RestoreCall") && line.contains("both")).count();
-    rig.until("the offer is logged", || logged() > 0);
+    let logged =
+        || cluster.log(N1).lines().filter(|line| line.contains("RestoreCall") && line.contains("both")).count();
+    cluster.until("the offer is logged", || logged() > 0);
     assert_eq!(logged(), 1, "pieces are not logged");
 }
 
 #[test]
 fn a_user_of_another_ledger_and_a_reader_can_neither_move_money_nor_use_up_ids() {
-    let rig = rig(
+    let cluster = start_cluster(
         "ledgers",
         &[
             "mallory --role manager --ledgers 2 --names all",
@@ -158,12 +159,12 @@ fn a_user_of_another_ledger_and_a_reader_can_neither_move_money_nor_use_up_ids()
             "alice --role poster --ledgers 1 --names all",
         ],
     );
-    let [mallory, reader, alice] = ["mallory", "reader", "alice"].map(|user| rig.client_as(user));
+    let [mallory, reader, alice] = ["mallory", "reader", "alice"].map(|user| cluster.client_as(user));
     let [here, there] = SECOND_LEDGER;
     let in_second = |id, debit, credit| Transfer { ledger: 2, ..transfer(id, debit, credit, 1) };
     let read = |account| Operation::Read(AccountId(account));
     let honest = transfer(7, 1, 1001, 1);
-    rig.block_on(async {
+    cluster.block_on(async {
         for stolen in
             [honest, transfer(7, 1, 2, 1), in_second(7, 1, here), in_second(7, 1, there), in_second(7, here, 1001)]
         {
@@ -184,20 +185,24 @@ fn a_user_of_another_ledger_and_a_reader_can_neither_move_money_nor_use_up_ids()
         assert_eq!((paid.status, paid.replayed), (Status::Committed, false), "the id is still unused");
         let mixed = mallory.transfers(&[in_second(8, here, there), honest, in_second(9, there, here)], None).await;
         assert_eq!(
-            mixed.iter().map(|it| it.status).collect::<Vec<_>>(),
+            mixed.iter().map(|answer| answer.status).collect::<Vec<_>>(),
             [Status::Committed, Status::Denied, Status::Committed]
         );
         assert_eq!(mallory.find(honest.id, None).await, Ok(Vec::new()));
 
         // Repeating another user's transaction must not return its replies.
         let peeking = transaction(10, vec![Operation::Open(AccountId(here)), read(1001)]);
-        assert_eq!(rig.client.transact(&peeking, None).await.status, Status::Committed);
+        assert_eq!(cluster.client.transact(&peeking, None).await.status, Status::Committed);
         assert_eq!(mallory.transact(&peeking, None).await.status, Status::Denied);
         let call = OperatorCall::Totals(NoArguments {});
         assert!(mallory.operator(N1, GroupId(1), call, crate::support::PATIENCE).await.is_err());
     });
-    rig.edit_access(|text| text.replace("[1]", "[3]"));
-    assert_eq!(rig.block_on(alice.transfer(honest, None)).status, Status::Denied, "open connections lose rights, too");
+    cluster.edit_access(|text| text.replace("[1]", "[3]"));
+    assert_eq!(
+        cluster.block_on(alice.transfer(honest, None)).status,
+        Status::Denied,
+        "open connections lose rights, too"
+    );
 }
 
 #[track_caller]
@@ -208,14 +213,14 @@ fn assert_says(output: &Output, status: i32, part: &str) {
 
 #[test]
 fn the_command_line_says_which_right_is_missing_and_who_moved_money_or_accounts() {
-    let mut rig = rig(
+    let mut cluster = start_cluster(
         "who",
         &["payments --role poster --ledgers 1 --names all --keys orders --max-amount 2", "ops --role operator"],
     );
-    rig.scratch.file("pay.csv", "from,to,amount\n3,1003,1\n");
-    rig.scratch.file("price.json", r#"{"id": "p", "writes": [{"key": "prices/1", "delete": true}]}"#);
+    cluster.scratch.file("pay.csv", "from,to,amount\n3,1003,1\n");
+    cluster.scratch.file("price.json", r#"{"id": "p", "writes": [{"key": "prices/1", "delete": true}]}"#);
     for line in ["ledger define one --number 1 --scale 0", "ledger define two --number 2 --scale 0"] {
-        rig.says(0, line);
+        cluster.says(0, line);
     }
     let of_payments = [
         ("access whoami --output json", 0, r#"{"user":"payments","roles":["poster"],"ledgers":[1],"keys":["orders"]"#),
@@ -240,9 +245,9 @@ fn the_command_line_says_which_right_is_missing_and_who_moved_money_or_accounts(
         ("cluster events", 1, "it needs the role operator"),
     ];
     for (command, status, part) in of_payments {
-        assert_says(&rig.cli_as("payments", &command.split(' ').collect::<Vec<_>>()), status, part);
+        assert_says(&cluster.cli_as("payments", &command.split(' ').collect::<Vec<_>>()), status, part);
     }
-    rig.restart(N1);
+    cluster.restart(N1);
     let of_ops = [
         ("transfer 1 2 1", 1, "ops may not post: it needs the role poster"),
         ("log committed g2 --output json", 0, r#""by":"payments""#),
@@ -254,6 +259,6 @@ fn the_command_line_says_which_right_is_missing_and_who_moved_money_or_accounts(
         ("cluster events --output json", 0, r#""by":"ops""#),
     ];
     for (command, status, part) in of_ops {
-        assert_says(&rig.cli_as("ops", &command.split(' ').collect::<Vec<_>>()), status, part);
+        assert_says(&cluster.cli_as("ops", &command.split(' ').collect::<Vec<_>>()), status, part);
     }
 }

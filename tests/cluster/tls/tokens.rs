@@ -38,35 +38,39 @@ pub(super) fn bearer(token: &str) -> String {
 
 #[test]
 fn a_token_gives_a_node_its_users_rights_and_no_others_until_it_is_revoked() {
-    // The HTTP API must not act with the rights of its node's certificate (hazard H13).
-    let rig = Rig::with_http("tokens", &configuration(1, &[&[1], &[1]]));
-    let [shop, reports] = rig.tokens(["shop --role poster --ledgers 1 --names all", "reports --role reader"]);
+    // The HTTP API must not act with the rights of its node's certificate.
+    let cluster = Rig::with_http("tokens", &configuration(1, &[&[1], &[1]]));
+    let [shop, reports] = cluster.tokens(["shop --role poster --ledgers 1 --names all", "reports --role reader"]);
     let connect = |identity: &str, token: &str| {
-        let options = rig.cluster.client_options(Some(PATIENCE)).with_identity(rig.identity(identity));
-        rig.block_on(Client::connect(Options { token: Some(token.parse().unwrap()), ..options }))
+        let options = cluster.cluster.client_options(Some(PATIENCE)).with_identity(cluster.identity(identity));
+        cluster.block_on(Client::connect(Options { token: Some(token.parse().unwrap()), ..options }))
     };
-    let pay = |client: &Client, id| rig.block_on(client.transfer(transfer(id, 1, 1001, 1), None)).status;
-    assert_eq!(pay(&rig.client_as("n1"), 1), Status::Denied, "a node has no right to post");
+    let pay = |client: &Client, id| cluster.block_on(client.transfer(transfer(id, 1, 1001, 1), None)).status;
+    assert_eq!(pay(&cluster.client_as("n1"), 1), Status::Denied, "a node has no right to post");
     assert_eq!(pay(&connect("n1", &reports).unwrap(), 1), Status::Denied);
     let as_shop = connect("n1", &shop).unwrap();
     assert_eq!(pay(&as_shop, 1), Status::Committed);
-    assert_eq!(rig.block_on(as_shop.grant(PATIENCE)).unwrap().roles().len(), 1, "not the node's role as an operator");
-    rig.expect(0, "log committed g1", "shop");
+    assert_eq!(
+        cluster.block_on(as_shop.grant(PATIENCE)).unwrap().roles().len(),
+        1,
+        "not the node's role as an operator"
+    );
+    cluster.expect(0, "log committed g1", "shop");
     assert_refused(connect("owner", &shop), "only a node");
     assert_refused(connect("n1", &format!("drm_{:064}", 7)), "is not in the access list of n1");
 
-    let listed = rig.says(0, "access token list");
+    let listed = cluster.says(0, "access token list");
     let id = listed.lines().find_map(|line| line.strip_prefix("shop")).unwrap().trim();
-    rig.expect(0, &format!("access token revoke {id}"), "shop");
+    cluster.expect(0, &format!("access token revoke {id}"), "shop");
     assert_eq!(pay(&as_shop, 2), Status::Unavailable);
-    rig.expect(2, &format!("access token revoke {shop}"), "no such token");
-    rig.expect(2, "access token create nobody", "there is no user nobody");
-    let log = rig.log(N1);
+    cluster.expect(2, &format!("access token revoke {shop}"), "no such token");
+    cluster.expect(2, "access token create nobody", "there is no user nobody");
+    let log = cluster.log(N1);
     assert!(log.contains(&format!("token {id}")) && log.contains("name=\"reports\"") && !log.contains("drm_"), "{log}");
 
     // With this as its certificate, the command cannot reach the list, and must not edit a file instead.
-    let unusable = rig.cluster.tls().access();
-    rig.expect(
+    let unusable = cluster.cluster.tls().access();
+    cluster.expect(
         2,
         &format!("access token revoke {reports} --identity {}", unusable.display()),
         "cannot reach the cluster's access list",
@@ -75,21 +79,21 @@ fn a_token_gives_a_node_its_users_rights_and_no_others_until_it_is_revoked() {
 
 #[test]
 fn slow_headers_lose_their_connection_and_delay_no_other_request() {
-    // Slow headers must not hold all connections (hazard H18).
-    let rig = Rig::with_http("slow-headers", &(configuration(1, &[&[1], &[1]]) + "[http]\nthreads = 3\n"));
-    let connect = || TcpStream::connect(rig.http(NodeId(1)).trim_start_matches("http://")).unwrap();
+    // Slow headers must not hold all connections.
+    let cluster = Rig::with_http("slow-headers", &(configuration(1, &[&[1], &[1]]) + "[http]\nthreads = 3\n"));
+    let connect = || TcpStream::connect(cluster.http(NodeId(1)).trim_start_matches("http://")).unwrap();
     let mut slow: Vec<TcpStream> = (0..100).map(|_| connect()).collect();
-    for it in slow.iter_mut().skip(1) {
-        it.write_all(b"GET /v1/health HTTP/1.1\r\nHost: local").unwrap();
+    for connection in slow.iter_mut().skip(1) {
+        connection.write_all(b"GET /v1/health HTTP/1.1\r\nHost: local").unwrap();
     }
-    assert!(get(connect(), "/v1/whoami", &bearer(&rig.owner_token())).contains(r#""user":"owner""#));
+    assert!(get(connect(), "/v1/whoami", &bearer(&cluster.owner_token())).contains(r#""user":"owner""#));
     assert!(get(connect(), "/v1/health", &format!("X: {}\r\n", "a".repeat(300_000))).starts_with("HTTP/1.1 431"));
     for stream in &mut slow {
         stream.set_read_timeout(Some(PATIENCE)).unwrap();
         assert_eq!(stream.read(&mut [0; 16]).unwrap(), 0);
     }
-    assert_eq!(rig.count(N1, "http_connections_closed"), 100);
-    let threads = std::fs::read_dir(format!("/proc/{}/task", rig.pid(N1))).unwrap();
+    assert_eq!(cluster.count(N1, "http_connections_closed"), 100);
+    let threads = std::fs::read_dir(format!("/proc/{}/task", cluster.pid(N1))).unwrap();
     let names = threads.filter_map(|thread| std::fs::read_to_string(thread.ok()?.path().join("comm")).ok());
     assert_eq!(names.filter(|name| name == "http\n").count(), 3);
 }
@@ -129,9 +133,9 @@ fn up_prints_a_payment_that_works_and_console_needs_no_http_port() {
     let rest = "[tls]\n[timers]\ndeadline = '20s'\n[data_set]\naccounts = 2\ninitial_balance = 10\n";
     scratch.file("cluster.toml", &format!("[cluster]\nname = 'sample'\nbase_port = {port}\n{nodes}{rest}"));
     let _down = Detached(scratch.0.clone());
-    let said = text(&scratch.run(&["up", "--detach"]).stdout);
-    assert!(said.contains(&format!("HTTP API and console: http://127.0.0.1:{} ", port - 1)), "{said}");
-    let curl = &said[said.find("curl").unwrap()..said.find("`drachma down`").unwrap()];
+    let output = text(&scratch.run(&["up", "--detach"]).stdout);
+    assert!(output.contains(&format!("HTTP API and console: http://127.0.0.1:{} ", port - 1)), "{output}");
+    let curl = &output[output.find("curl").unwrap()..output.find("`drachma down`").unwrap()];
     let paid = Command::new("sh").args(["-c", curl]).current_dir(&scratch.0).output().unwrap();
     if paid.status.code() == Some(127) {
         skip("there is no curl for the payment");

@@ -15,28 +15,28 @@ use crate::support::{Rig, configuration, text, until};
 #[test]
 fn no_change_of_certificates_costs_a_majority() {
     const REFUSAL: &str = "g1 would have no majority";
-    let mut rig = Rig::secure("needed-certificates", &[]);
-    let [first, second] = ["n1", "n2"].map(|node| rig.cluster.tls().serial(node).unwrap());
-    let both = rig.edited_access(|list| format!("{list}[[node]]\nid = 'n1'\nrevoked = ['{first}', '{second}']\n"));
-    rig.expect(1, &both, REFUSAL);
+    let mut cluster = Rig::secure("needed-certificates", &[]);
+    let [first, second] = ["n1", "n2"].map(|node| cluster.cluster.tls().serial(node).unwrap());
+    let both = cluster.edited_access(|list| format!("{list}[[node]]\nid = 'n1'\nrevoked = ['{first}', '{second}']\n"));
+    cluster.expect(1, &both, REFUSAL);
 
-    let old_file = fs::read_to_string(rig.identity("n1")).unwrap();
-    rig.says(0, "access cert renew n1");
-    until("n1 uses its new file", || rig.count(N1, "tls_reloads") == 1);
-    rig.says(0, &format!("access cert revoke n1 --serial {first}"));
+    let old_file = fs::read_to_string(cluster.identity("n1")).unwrap();
+    cluster.says(0, "access cert renew n1");
+    until("n1 uses its new file", || cluster.count(N1, "tls_reloads") == 1);
+    cluster.says(0, &format!("access cert revoke n1 --serial {first}"));
     let foreign = Authority::generate().unwrap().node(&Domain::default(), N1, 1).unwrap();
     for (file, why) in [(old_file, "is revoked: get a new one"), (foreign, "changes the CA in one step")] {
-        files::write(&rig.identity("n1"), &file).unwrap();
-        until("n1 refuses the file", || rig.log(N1).contains(why));
+        files::write(&cluster.identity("n1"), &file).unwrap();
+        until("n1 refuses the file", || cluster.log(N1).contains(why));
     }
-    rig.expect(1, "cluster rolling-restart n1 --command false --wait 1ms", "would not come back");
+    cluster.expect(1, "cluster rolling-restart n1 --command false --wait 1ms", "would not come back");
 
-    rig.cluster.kill(NodeId(3)).unwrap();
-    rig.expect(1, &format!("access cert revoke n1 --serial {second}"), REFUSAL);
-    rig.assert_serves(1);
+    cluster.cluster.kill(NodeId(3)).unwrap();
+    cluster.expect(1, &format!("access cert revoke n1 --serial {second}"), REFUSAL);
+    cluster.assert_serves(1);
     // Without the placement group it would be revoked directly, and n2 could not return.
-    rig.cluster.kill(NodeId(2)).unwrap();
-    rig.expect(1, "access cert revoke n2", REFUSAL);
+    cluster.cluster.kill(NodeId(2)).unwrap();
+    cluster.expect(1, "access cert revoke n2", REFUSAL);
 }
 
 #[test]
@@ -65,39 +65,47 @@ fn a_majority_is_only_stopped_on_purpose_and_a_revocation_without_it_outlasts_th
 #[test]
 fn a_leader_that_cannot_get_the_list_hands_over_to_a_voter_that_has_it() {
     let nodes = configuration(4, &[&[1, 2, 3], &[4]]).replace("[placement]\n", "[placement]\nnodes = ['n4']\n");
-    let rig = Rig::start("outdated-leader", &(nodes + TLS + "[chaos]\nallowed = true\n"));
-    rig.says(0, "leader move g1 n1");
+    let cluster = Rig::start("outdated-leader", &(nodes + TLS + "[chaos]\nallowed = true\n"));
+    cluster.says(0, "leader move g1 n1");
     let links = vec![LinkFaults { to: N1, cut: true, ..LinkFaults::default() }];
-    rig.ask(NodeId(4), GroupId::NONE.0, OperatorCall::Faults(FaultsCall { links, ..FaultsCall::default() }));
-    rig.cli(&["access", "cert", "user", "till", "--role", "poster", "--timeout", "3s"]);
+    cluster.ask(NodeId(4), GroupId::NONE.0, OperatorCall::Faults(FaultsCall { links, ..FaultsCall::default() }));
+    cluster.cli(&["access", "cert", "user", "till", "--role", "poster", "--timeout", "3s"]);
     // n1 does not know this user.
-    rig.says(0, &format!("transfer 1 2 1 --identity {}", rig.identity("till").display()));
+    cluster.says(0, &format!("transfer 1 2 1 --identity {}", cluster.identity("till").display()));
 }
 
 #[test]
 fn a_removed_user_is_told_so_and_does_not_bring_revoked_certificates_back() {
-    let rig = Rig::start("removed-user", &one_node());
-    rig.expect(2, "access cert user tenant --role admin,manager --ledgers 1 --names tenant", "cannot restrict tenant");
-    rig.expect(2, "access token create tenant --role operator,poster --keys shop", "cannot restrict tenant");
-    assert!(!rig.identity("tenant").exists());
+    let cluster = Rig::start("removed-user", &one_node());
+    cluster.expect(
+        2,
+        "access cert user tenant --role admin,manager --ledgers 1 --names tenant",
+        "cannot restrict tenant",
+    );
+    cluster.expect(2, "access token create tenant --role operator,poster --keys shop", "cannot restrict tenant");
+    assert!(!cluster.identity("tenant").exists());
 
-    rig.add_users(&["copier --role backup"]);
-    fs::copy(rig.identity("copier"), rig.identity("stolen")).unwrap();
-    rig.says(0, "access cert revoke copier");
-    rig.says(0, "access cert renew copier");
-    rig.says(0, "transfer 1 2 1");
-    let spawn = |line: &str| rig.spawn(&format!("{line} --timeout 5s --identity {}", rig.identity("copier").display()));
+    cluster.add_users(&["copier --role backup"]);
+    fs::copy(cluster.identity("copier"), cluster.identity("stolen")).unwrap();
+    cluster.says(0, "access cert revoke copier");
+    cluster.says(0, "access cert renew copier");
+    cluster.says(0, "transfer 1 2 1");
+    let spawn =
+        |line: &str| cluster.spawn(&format!("{line} --timeout 5s --identity {}", cluster.identity("copier").display()));
     let mut followers = [spawn("changes --follow --output json"), spawn("backup saved --follow")];
     std::io::Read::read_exact(followers[0].stdout.as_mut().unwrap(), &mut [0]).unwrap();
-    until("the backup runs", || rig.scratch.0.join("saved").exists());
+    until("the backup runs", || cluster.scratch.0.join("saved").exists());
 
-    rig.edit_access(|list| list.rsplit_once("[[user]]").unwrap().0.to_owned());
+    cluster.edit_access(|list| list.rsplit_once("[[user]]").unwrap().0.to_owned());
     for follower in followers {
-        let said = text(&follower.wait_with_output().unwrap().stderr);
-        assert!(said.contains("no longer accept your identity") && said.contains("not in the access list"), "{said}");
+        let output = text(&follower.wait_with_output().unwrap().stderr);
+        assert!(
+            output.contains("no longer accept your identity") && output.contains("not in the access list"),
+            "{output}"
+        );
     }
-    rig.add_users(&["copier --role backup"]);
-    assert_refused(rig.connect_with(&rig.identity("stolen")), "is revoked");
+    cluster.add_users(&["copier --role backup"]);
+    assert_refused(cluster.connect_with(&cluster.identity("stolen")), "is revoked");
 }
 
 #[test]

@@ -57,7 +57,8 @@ pub(crate) struct CheckArgs {
     /// Number of client commands, at most 4; for `bundles`, transactions in the one request
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(0..=4))]
     pub commands: Option<u8>,
-    /// Prepare the transfers in bundles, as nodes do; otherwise each is a transaction of its own (only `commit` and `move`)
+    /// Prepare the transfers in bundles, as nodes do; otherwise each is a transaction of its own (only `commit` and
+    /// `move`)
     #[arg(long)]
     pub bundles: bool,
     /// Propose the end of a bundle at once, instead of after a timeout in each group (only with `--bundles`)
@@ -66,17 +67,19 @@ pub(crate) struct CheckArgs {
     /// Create the first transfer's credit account at any time during the run, instead of before it (only `commit`)
     #[arg(long)]
     pub late_account: bool,
-    /// Begin with that account locked by another transaction, which is aborted at any time (only `commit` and `bundles`)
+    /// Begin with that account locked by another transaction, which is aborted at any time (only `commit` and
+    /// `bundles`)
     #[arg(long, conflicts_with = "late_account")]
     pub locked_account: bool,
-    /// How often a client may ask to cancel the first transfer or transaction, at any time [default: 0; for `bundles` 1]
+    /// How often a client may ask to cancel the first transfer or transaction, at any time [default: 0; for `bundles`
+    /// 1]
     #[arg(long, value_name = "N")]
     pub cancels: Option<u8>,
     /// How often a client may repeat a request that has no final response (only `commit` and `bundles`) [default: 1]
     #[arg(long, value_name = "N")]
     pub retries: Option<u8>,
-    /// Also check this invariant: `log-matching` or `lost-tails` (`paxos`, `members`), `votes-are-applied` (`commit`, `bundles`), `ends-are-known` (`commit`)
-    /// or `decisions-follow-votes` (`bundles`)
+    /// Also check this invariant: `log-matching` or `lost-tails` (`paxos`, `members`), `votes-are-applied` (`commit`,
+    /// `bundles`), `ends-are-known` (`commit`) or `decisions-follow-votes` (`bundles`)
     #[arg(long, value_name = "NAME")]
     pub invariant: Vec<String>,
     /// Number of threads [default: 2; with `--depth` 1, because more threads may skip states at that depth]
@@ -150,7 +153,7 @@ pub(crate) fn check(args: &CheckArgs) -> Outcome {
 }
 
 fn options(name: Name, args: &CheckArgs) -> Result<Options, Failure> {
-    let usual = Options::of(name);
+    let defaults = Options::of(name);
     if let Some(unknown) = args.invariant.iter().find(|wanted| !name.invariants().contains(&wanted.as_str())) {
         let known = if name.invariants().is_empty() { "none".to_owned() } else { name.invariants().join(", ") };
         return Err(Failure::usage(format!("unknown invariant `{unknown}` of {}; expected {known}", name.as_str())));
@@ -188,35 +191,36 @@ fn options(name: Name, args: &CheckArgs) -> Result<Options, Failure> {
     if name != Name::Members && args.exchanged.is_some() {
         return Err(Failure::usage("`--exchanged` works only with the model `members`".to_owned()));
     }
+
     let search = match (args.dfs, args.simulate) {
         (_, true) => Search::Simulation { seed: args.seed },
         (true, _) => Search::Depth,
         _ => Search::Breadth,
     };
     Ok(Options {
-        elections: args.elections.unwrap_or(usual.elections),
-        moves: args.moves.unwrap_or(usual.moves),
-        orders: args.orders.unwrap_or(usual.orders),
-        exchanged: args.exchanged.unwrap_or(usual.exchanged),
+        elections: args.elections.unwrap_or(defaults.elections),
+        moves: args.moves.unwrap_or(defaults.moves),
+        orders: args.orders.unwrap_or(defaults.orders),
+        exchanged: args.exchanged.unwrap_or(defaults.exchanged),
         across: args.across,
-        lost: args.lost.map_or(usual.lost, |groups| groups > 0),
-        crashes: args.crashes.unwrap_or(usual.crashes),
-        doubts: args.doubt.unwrap_or(usual.doubts),
-        duplicates: args.duplicating.unwrap_or(usual.duplicates),
-        drops: args.lossy.unwrap_or(usual.drops),
-        timers: args.timers.unwrap_or(usual.timers),
-        commands: args.commands.unwrap_or(usual.commands),
+        lost: args.lost.map_or(defaults.lost, |groups| groups > 0),
+        crashes: args.crashes.unwrap_or(defaults.crashes),
+        doubts: args.doubt.unwrap_or(defaults.doubts),
+        duplicates: args.duplicating.unwrap_or(defaults.duplicates),
+        drops: args.lossy.unwrap_or(defaults.drops),
+        timers: args.timers.unwrap_or(defaults.timers),
+        commands: args.commands.unwrap_or(defaults.commands),
         bundles: args.bundles,
         end_at_once: args.end_at_once,
         late_account: args.late_account,
         locked_account: args.locked_account,
-        cancels: args.cancels.unwrap_or(usual.cancels),
-        retries: args.retries.unwrap_or(usual.retries),
+        cancels: args.cancels.unwrap_or(defaults.cancels),
+        retries: args.retries.unwrap_or(defaults.retries),
         invariants: args.invariant.clone(),
         depth: args.depth,
         states: args.states.map(NonZeroUsize::get).or(args.simulate.then_some(SIMULATED_STATES)),
         // With one thread, a bound of depth leaves nothing out.
-        threads: args.threads.map_or(if args.depth.is_some() { 1 } else { usual.threads }, usize::from),
+        threads: args.threads.map_or(if args.depth.is_some() { 1 } else { defaults.threads }, usize::from),
         examples: args.verbose,
         search,
     })

@@ -70,7 +70,8 @@ impl Command {
 }
 
 fn main() -> ExitCode {
-    if std::env::args_os().nth(1).is_some_and(|word| ["node", "backup", "shard"].iter().any(|it| word == *it)) {
+    if std::env::args_os().nth(1).is_some_and(|word| ["node", "backup", "shard"].iter().any(|command| word == *command))
+    {
         return drachma::main();
     }
     let example = std::env::args_os().any(|word| word == "chaos").then(chaos::example);

@@ -27,7 +27,7 @@ pub(crate) const NOTHING_READ: &str = "no read has returned a value, so any orde
 #[command(
     after_help = "FILE is a history recorded by `run --history` or the client library, or one of Jepsen, Knossos, Elle \
                   or Porcupine: EDN, JSON or a table, of registers, key-value stores, lists, transactions or bank \
-                  accounts. See docs/reference/histories.md for the formats.\nExit status: 0 linearizable; 1 not linearizable: \
+                  accounts. See docs/reference/file-formats.md#histories for the formats.\nExit status: 0 linearizable; 1 not linearizable: \
                   prints the operations that contradict each other; 2 unknown or ambiguous format; 3 undecided within \
                   --timeout (default 60 s), or nothing was read."
 )]
@@ -97,9 +97,9 @@ pub(crate) fn verify(args: &VerifyArgs, globals: &Globals) -> Outcome {
     let text = text_file::read_large(&args.file).map_err(Failure::usage)?;
     let history = History::read(&text, args.initial.as_deref())
         .map_err(|(line, what)| Failure::usage(format!("{path}:{line}: {what}")))?;
-    let patience = globals.timeout.unwrap_or(PATIENCE);
+    let timeout = globals.timeout.unwrap_or(PATIENCE);
     let begun = Instant::now();
-    let verdict = history.judge(&|| begun.elapsed() > patience);
+    let verdict = history.judge(&|| begun.elapsed() > timeout);
     if let Verdict::Unclear(what) = &verdict {
         return Err(Failure::usage(format!("{path}: {what}")));
     }
@@ -111,7 +111,7 @@ pub(crate) fn verify(args: &VerifyArgs, globals: &Globals) -> Outcome {
             let accounts = if accounts > 0 { format!(", {}", count(accounts, "account")) } else { String::new() };
             output::line(format!("{} on {}{accounts}", count(operations, "operation"), count(keys, "key")))?;
             history.left_out().try_for_each(|(what, count)| output::line(format!("not checked: {count} {what}")))?;
-            as_text(&verdict, patience).into_iter().try_for_each(output::line)?;
+            as_text(&verdict, timeout).into_iter().try_for_each(output::line)?;
         }
     }
     Ok(match verdict {
@@ -121,13 +121,13 @@ pub(crate) fn verify(args: &VerifyArgs, globals: &Globals) -> Outcome {
     })
 }
 
-fn as_text(verdict: &Verdict, patience: Duration) -> Vec<String> {
+fn as_text(verdict: &Verdict, timeout: Duration) -> Vec<String> {
     match verdict {
         Verdict::Good => vec!["linearizable".to_owned()],
         Verdict::Unclear(what) => vec![what.clone()],
         Verdict::NothingRead => vec![format!("undecided: {NOTHING_READ}; record a workload with linearizable reads")],
         Verdict::Undecided { keys } => {
-            vec![format!("undecided after {}: {}; --timeout gives more time", units::show(patience), keys.join(", "))]
+            vec![format!("undecided after {}: {}; --timeout gives more time", units::show(timeout), keys.join(", "))]
         }
         Verdict::Bad { about, part, sources } => {
             let which = if about.is_empty() { String::new() } else { format!(" of {about}") };
@@ -163,7 +163,14 @@ fn shortened(text: &str) -> String {
 }
 
 fn as_json(verdict: &Verdict, (operations, keys, accounts): (usize, usize, usize), history: &History) -> String {
-    let source = |operation: &SourceOperation| json!({ "call_line": operation.call, "return_line": operation.returned, "process": operation.process, "operation": operation.what });
+    let source = |operation: &SourceOperation| {
+        json!({
+            "call_line": operation.call,
+            "return_line": operation.returned,
+            "process": operation.process,
+            "operation": operation.what,
+        })
+    };
     let mut object = match verdict {
         Verdict::Good => json!({ "verdict": "linearizable" }),
         Verdict::Unclear(what) => json!({ "verdict": "unclear", "message": what }),

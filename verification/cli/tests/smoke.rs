@@ -55,9 +55,9 @@ fn a_history_is_judged_and_one_that_cannot_be_is_told_apart() {
     };
     let refused = |arguments: &str, part: &str| {
         let output = drachma(arguments);
-        let said = String::from_utf8_lossy(&output.stderr);
-        assert_eq!(output.status.code(), Some(2), "{arguments}: {said}");
-        assert!(said.contains(part), "{arguments}: {said}");
+        let printed = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(output.status.code(), Some(2), "{arguments}: {printed}");
+        assert!(printed.contains(part), "{arguments}: {printed}");
     };
     let event = |process: u64, kind: &str, function: &str, value: &str| {
         format!("{{:process {process}, :type :{kind}, :f :{function}, :value {value}}}\n")
@@ -77,18 +77,18 @@ fn a_history_is_judged_and_one_that_cannot_be_is_told_apart() {
     let windows = format!("\u{feff}{}", good.replace('\n', "\r\n"));
     assert_eq!(judge(&windows, "").0, Some(0));
     let stale = good.clone() + &event(1, "invoke", "read", "nil") + &event(1, "ok", "read", "7");
-    let (status, said) = judge(&stale, "");
+    let (status, printed) = judge(&stale, "");
     assert_eq!(status, Some(1));
     assert!(
-        said.contains("not linearizable: no order explains these operations")
-            && said.contains("lines 4001 to 4002, process 1: :read 7"),
-        "{said}"
+        printed.contains("not linearizable: no order explains these operations")
+            && printed.contains("lines 4001 to 4002, process 1: :read 7"),
+        "{printed}"
     );
-    let (status, said) = judge(&stale, "--output json");
-    let said: serde_json::Value = serde_json::from_str(&said).unwrap();
-    assert_eq!((status, &said["verdict"]), (Some(1), &"not_linearizable".into()));
-    assert_eq!(said["part"][1]["return_line"], 4002);
-    assert_eq!(said["sources"][0]["operation"], ":write 7", "{said}");
+    let (status, printed) = judge(&stale, "--output json");
+    let printed: serde_json::Value = serde_json::from_str(&printed).unwrap();
+    assert_eq!((status, &printed["verdict"]), (Some(1), &"not_linearizable".into()));
+    assert_eq!(printed["part"][1]["return_line"], 4002);
+    assert_eq!(printed["sources"][0]["operation"], ":write 7", "{printed}");
     // 24 transfers at once: it takes longer than a millisecond to find that no subset of them explains the last read.
     let transfers = |kind: &str| -> String {
         let transfer = |n: u64| format!("{{:from {}, :to {}, :amount {}}}", 1 + n % 2, 2 - n % 2, 2 << n);

@@ -86,8 +86,8 @@ fn check_payment_file(text: &str) {
     }
 }
 
-/// Plans. An error has a position in the file, an accepted plan means the same after it is written out and read again, and
-/// reading needs memory in proportion to the file.
+/// Plans. An error has a position in the file, an accepted plan means the same after it is written out and read again,
+/// and reading needs memory in proportion to the file.
 pub fn plan_file(data: &[u8]) -> Checked {
     let Ok(text) = text_file::decode("plan.txt", data.to_vec()) else { return Checked::Partly };
     let copy = text.clone();
@@ -97,7 +97,7 @@ pub fn plan_file(data: &[u8]) -> Checked {
     let error = match result {
         Err(error) => Some(error),
         Ok(file) => {
-            let written = plan_file::write("", &file.moves().iter().map(|it| (*it, 1)).collect::<Vec<_>>());
+            let written = plan_file::write("", &file.moves().iter().map(|planned| (*planned, 1)).collect::<Vec<_>>());
             let again = PlanFile::parse("plan.txt", written).expect("the written plan is valid");
             assert_eq!(again.moves(), file.moves(), "the written plan has the same moves");
             file.moves().len().checked_sub(1).map(|last| file.error(last, Column::Host, String::new()))

@@ -1,4 +1,4 @@
-//! The replicated state machine.
+//! Fuzzes the replicated state machine with arbitrary log entries.
 
 use drachma_protocol::ids::{Ballot, ReplicaId, Slot};
 use drachma_protocol::ledger::Ledger;

@@ -100,7 +100,7 @@ struct Log {
     disk: Vec<Vec<u8>>,
     appender: Appender,
     written: Vec<Written>,
-    /// After 0, 1, 2, ... records.
+    /// The state after 0, 1, 2, ... records.
     states: Vec<States>,
     synced: u64,
 }
@@ -133,8 +133,8 @@ impl Log {
 
     fn append(&mut self, push: impl Fn(&mut Appender) -> Result<(), NoRoom>) {
         let mut from = self.appender.position();
-        while let Err(no_room) = push(&mut self.appender) {
-            self.roll(no_room.size);
+        while let Err(full) = push(&mut self.appender) {
+            self.roll(full.size);
             from = self.appender.position();
         }
         self.note(from);
@@ -270,8 +270,8 @@ fn judge(log: &Log, good: &[Vec<u8>], recovery: &Recovery) {
     let found = states(&recovery.appender);
     let expected = &log.states[kept as usize];
     assert_eq!(strip(&found), strip(expected), "the recovered state is the written one");
-    let forgiven = |(found, expected): (&Recovered, &Recovered)| found.maybe_truncated || !expected.maybe_truncated;
-    assert!(found.values().zip(expected.values()).all(forgiven), "doubt does not end by itself");
+    let keeps_doubt = |(found, expected): (&Recovered, &Recovered)| found.maybe_truncated || !expected.maybe_truncated;
+    assert!(found.values().zip(expected.values()).all(keeps_doubt), "doubt does not end by itself");
     if recovery.maybe_truncated.is_some() {
         assert!(found.values().all(|state| state.maybe_truncated), "every group has the doubt");
     }

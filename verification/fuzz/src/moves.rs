@@ -33,12 +33,12 @@ impl Draw<'_> {
     }
 
     fn move_id(&mut self) -> MoveId {
-        let (shard, term, order) = if self.once_in(2) {
+        let (shard, generation, order) = if self.once_in(2) {
             (ShardId::NONE, Term(0), self.below(2).into())
         } else {
             (self.shard(), self.term(), 0)
         };
-        MoveId { shard, term, source: self.group(), slot: Slot(self.below(4).into()), order }
+        MoveId { shard, term: generation, source: self.group(), slot: Slot(self.below(4).into()), order }
     }
 
     /// Up to three accounts, sorted.

@@ -12,7 +12,8 @@ use drachma_protocol::wire::codec::{Nothing, to_vec};
 use crate::draw::Draw;
 use crate::values::shard_map;
 
-/// One of a few names. Some say their home: an account that exists, one that may be created, and one outside all ranges.
+/// One of a few names. Some say their home: an account that exists, one that may be created, and one outside all
+/// ranges.
 fn name(number: u128) -> TxnName {
     let names = ["a:1", "a:2@~1", "b:1", "b:2@~11", "c", "a:3@1:n0", "b:3@~999999"];
     names[number as usize % names.len()].parse().expect("a name")
@@ -58,13 +59,14 @@ impl Draw<'_> {
 
     /// A cursor with the form of one of the lists, and any numbers.
     fn cursor(&mut self) -> Option<Cursor> {
-        let place = [self.number(), self.number()];
-        let place =
-            [&[0x94][..], &to_vec(&place[0]), &to_vec(&place[1]), &to_vec(&self.once_in(2)), &[self.below(2)]].concat();
+        let position = [self.number(), self.number()];
+        let position =
+            [&[0x94][..], &to_vec(&position[0]), &to_vec(&position[1]), &to_vec(&self.once_in(2)), &[self.below(2)]]
+                .concat();
         let statement =
-            [&[0x94, 1 + self.below(5)][..], &place, &to_vec(&vec![self.number(); 4]), &to_vec(&self.number())];
+            [&[0x94, 1 + self.below(5)][..], &position, &to_vec(&vec![self.number(); 4]), &to_vec(&self.number())];
         let forms =
-            [place.clone(), statement.concat(), to_vec(&(1 + self.below(2), self.number())), to_vec(&self.number())];
+            [position.clone(), statement.concat(), to_vec(&(1 + self.below(2), self.number())), to_vec(&self.number())];
         Cursor::new(&forms[usize::from(self.below(4))]).filter(|_| self.once_in(2))
     }
 
@@ -162,7 +164,7 @@ impl Draw<'_> {
         TransferId(u128::from(self.below(8)))
     }
 
-    /// The void operation for a transfer drawn by [`Self::transfer`].
+    /// The release operation for a transfer drawn by [`Self::transfer`].
     fn ending(&mut self) -> VoidPending {
         let id = self.own_id();
         let transfer = self.transfer();

@@ -132,8 +132,8 @@ fn inject(world: &mut World, draw: &mut Draw<'_>, target: RoleKind) {
             let group = if draw.once_in(16) { draw.group() } else { OWN };
             let role = if kind == RoleKind::Leader { RoleKind::Replica } else { RoleKind::Leader };
             let message = paxos_message(world, draw, node, kind);
-            // Paxos cannot tolerate lies about promises, accepted entries or leaders. Any node may be a member that this one
-            // has not heard of.
+            // Paxos cannot tolerate lies about promises, accepted entries or leaders. Any node may be a member that
+            // this one has not heard of.
             world.honest &= group != OWN;
             (Address { node, group, role }, Message::Paxos(message))
         }

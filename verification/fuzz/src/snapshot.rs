@@ -47,6 +47,8 @@ pub fn ledger_snapshot(data: &[u8]) -> Checked {
     let digest = ledger.view().totals().digest;
     let mut loaded = load(&chunks).expect("a snapshot can be loaded");
     assert_eq!(loaded.view().totals(), ledger.view().totals(), "the loaded state is equal");
+
+    // Both ledgers must react to further entries in the same way.
     for _ in 0..draw.below(8) {
         let entry = step(&mut draw);
         assert_eq!(
@@ -56,6 +58,8 @@ pub fn ledger_snapshot(data: &[u8]) -> Checked {
         );
         assert_eq!(loaded.view().totals(), ledger.view().totals(), "it continues in the same way");
     }
+
+    // A damaged snapshot is either refused or loads the original state.
     let (changed, size) = change(&mut draw, chunks);
     let (result, memory) = measured(|| load(&changed));
     // The first row of a table allocates memory for thousands; a row also has index entries.

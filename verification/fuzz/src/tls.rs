@@ -25,7 +25,9 @@ const MEMORY: usize = 1024 * 1024;
 
 /// The identity file of n1, which plays both sides.
 static FILE: LazyLock<String> = LazyLock::new(|| {
-    Authority::generate().and_then(|it| it.node(&Domain::default(), NodeId(1), 365)).expect("a certificate")
+    Authority::generate()
+        .and_then(|authority| authority.node(&Domain::default(), NodeId(1), 365))
+        .expect("a certificate")
 });
 static NODE: LazyLock<Credentials> = LazyLock::new(|| Credentials::parse(&FILE).expect("a valid file"));
 

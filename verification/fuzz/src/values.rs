@@ -523,7 +523,8 @@ impl Draw<'_> {
         Bundle { id: self.bundle_id(), count, body: body.into(), by: self.bundle_grants() }
     }
 
-    /// New prepares like `attempt`, and commits of these and of `known` attempts. Sometimes damaged, or for another group.
+    /// New prepares like `attempt`, and commits of these and of `known` attempts. Sometimes damaged, or for another
+    /// group.
     fn txn_bundle(&mut self, attempt: Attempt, known: &[(TxnId, Attempt)]) -> TxnBundle {
         let mut steps = Vec::new();
         let mut known = known.to_vec();

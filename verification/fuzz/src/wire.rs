@@ -68,10 +68,10 @@ impl FrameSink for Sink {
 /// corrected, so that the code behind them is reached.
 pub fn frame(data: &[u8]) -> Checked {
     let mut draw = Draw::new(data);
-    let mend = draw.byte() & 1 == 1;
+    let fix_checksums = draw.byte() & 1 == 1;
     let cuts: Vec<usize> = (0..draw.below(16)).map(|_| usize::from(draw.byte())).collect();
     let mut stream = draw.rest().to_vec();
-    if mend {
+    if fix_checksums {
         set_checksums(&mut stream);
     }
     let mut whole = Sink::default();
@@ -88,7 +88,7 @@ pub fn frame(data: &[u8]) -> Checked {
         let (piece, after) = rest.split_at(size);
         result = assembler.feed(piece, &mut sink);
         rest = after;
-        arrived = arrived + size;
+        arrived += size;
         assert!(assembler.held() <= 2 * arrived + 8, "an unfinished frame holds what has arrived");
     }
     assert_eq!(whole.frames, sink.frames, "frames do not depend on how the stream is cut");
@@ -115,10 +115,10 @@ fn set_checksums(stream: &mut [u8]) {
 /// proportion to the bytes.
 pub fn message(data: &[u8]) -> Checked {
     const TYPES: [fn(&[u8]) -> Checked; 12] = [
-        |bytes| reads::<Request>(bytes, |it| matches!(it.call, Call::Map(_) | Call::Operator(_))),
-        |bytes| reads::<Response>(bytes, |it| matches!(it, Response::Map(_) | Response::Operator(_))),
+        |bytes| reads::<Request>(bytes, |request| matches!(request.call, Call::Map(_) | Call::Operator(_))),
+        |bytes| reads::<Response>(bytes, |response| matches!(response, Response::Map(_) | Response::Operator(_))),
         one_form::<PaxosMessage>,
-        |bytes| reads::<TxnMessage>(bytes, |it| matches!(it, TxnMessage::Call(_) | TxnMessage::Answer(_))),
+        |bytes| reads::<TxnMessage>(bytes, |message| matches!(message, TxnMessage::Call(_) | TxnMessage::Answer(_))),
         one_form::<Entry>,
         one_form::<Record>,
         |bytes| reads::<Hello>(bytes, |_| true),

@@ -30,7 +30,7 @@ use crate::values::{OWN, genesis, incarnation, over_the_wire, shard_map};
 
 /// Maximum number of messages in flight; others are lost, as in any network.
 const NETWORK: usize = 256;
-/// Maximum number of inputs per `run`, to stop roles that keep each other busy.
+/// Maximum number of rounds per `run`, to stop roles that keep each other busy.
 const RUN: usize = 400;
 /// The parts of a ledger's tables.
 const PARTS: usize = 16;
@@ -42,11 +42,12 @@ struct Disk {
     /// Unconfirmed tokens, each with the number of records up to it.
     open: VecDeque<(PersistToken, usize)>,
     durable: usize,
-    /// The state after the durable records, and after all of them.
+    /// The state after the durable records.
     safe: GroupLog,
     /// The greatest durable length of the log under its ballot. Entries chosen under a higher ballot may have truncated
     /// the log since; a later acknowledgement of the old entries does no harm.
     reached: (Ballot, Slot),
+    /// The state after all records.
     log: GroupLog,
     entries: Vec<Bytes>,
     /// The chunks of every snapshot, by offset.
@@ -370,18 +371,16 @@ impl World {
                     Command::Prepare(prepare) => Some(TxnMessage::Prepare(prepare)),
                     _ => None,
                 });
-                return {
-                    for prepare in prepares {
-                        self.learn(&prepare);
-                    }
-                };
+                for prepare in prepares {
+                    self.learn(&prepare);
+                }
+                return;
             }
             TxnMessage::TxnBundleReply(reply) => {
-                return {
-                    for vote in reply.votes() {
-                        self.learn(&TxnMessage::Vote(vote));
-                    }
-                };
+                for vote in reply.votes() {
+                    self.learn(&TxnMessage::Vote(vote));
+                }
+                return;
             }
             TxnMessage::Prepare(prepare) => (prepare.txn, prepare.attempt),
             TxnMessage::Vote(vote) => (vote.txn, vote.attempt),
@@ -414,11 +413,11 @@ impl World {
                 assert!(safe.promise() >= promise.get().ballot, "a promise is on disk before it is sent");
             }
             Message::Paxos(PaxosMessage::Accepted(accepted)) => {
-                let told = accepted.get();
-                assert!(safe.promise() >= told.ballot, "accepted ballots were promised");
+                let acknowledged = accepted.get();
+                assert!(safe.promise() >= acknowledged.ballot, "accepted ballots were promised");
                 let (ballot, length) = self.nodes[node].disk.reached;
                 assert!(
-                    ballot != told.ballot || length >= told.length,
+                    ballot != acknowledged.ballot || length >= acknowledged.length,
                     "entries are on disk before they are acknowledged"
                 );
             }
@@ -479,13 +478,13 @@ impl World {
     }
 
     /// Delivers the message at this index, if its receiver exists.
-    pub(crate) fn deliver(&mut self, place: usize, keep: bool) {
+    pub(crate) fn deliver(&mut self, index: usize, keep: bool) {
         if self.network.is_empty() {
             return;
         }
-        let place = place % self.network.len();
+        let index = index % self.network.len();
         let (from, to, message) =
-            if keep { self.network[place].clone() } else { self.network.remove(place).expect("it was just counted") };
+            if keep { self.network[index].clone() } else { self.network.remove(index).expect("it was just counted") };
         let target = self.nodes.iter().position(|node| node.id == to.node && to.group == OWN);
         if let Some(node) = target {
             let input = Input::Message { from, message };

@@ -1,4 +1,5 @@
-//! Gives the recorded cluster an access list that differs from its `access.toml`, so that a node which loses the list is noticed.
+//! Gives the recorded cluster an access list that differs from its `access.toml`, so that a node which loses the list
+//! is noticed.
 
 use serde_json::json;
 
@@ -17,25 +18,25 @@ const BOUNDED: &str = "bounded.token";
 pub(super) const TOKENS: [&str; 4] = [TOKEN, REVOKED, DENIED, BOUNDED];
 
 /// Adds a user to the list, and writes the token to a file.
-fn add_user(rig: &Rig, file: &str, user: &str) -> String {
-    let token = rig.says(0, &format!("access token create {user}")).lines().next().unwrap().to_owned();
-    rig.scratch.file(file, &token);
+fn add_user(cluster: &Rig, file: &str, user: &str) -> String {
+    let token = cluster.says(0, &format!("access token create {user}")).lines().next().unwrap().to_owned();
+    cluster.scratch.file(file, &token);
     token
 }
 
 /// Returns the token of most requests, which only the list has.
-pub(super) fn add_users(rig: &Rig) -> String {
-    let [token] = rig.tokens(["former --role reader"]);
-    rig.scratch.file(REVOKED, &token);
-    rig.says(0, &format!("access token revoke {token}"));
-    add_user(rig, TOKEN, "shop --role importer,manager,forcer --keys all")
+pub(super) fn add_users(cluster: &Rig) -> String {
+    let [token] = cluster.tokens(["former --role reader"]);
+    cluster.scratch.file(REVOKED, &token);
+    cluster.says(0, &format!("access token revoke {token}"));
+    add_user(cluster, TOKEN, "shop --role importer,manager,forcer --keys all")
 }
 
 /// Changes the list after the snapshots. Returns requests that depend on the users' rights.
-pub(super) fn change(rig: &Rig) -> Vec<Step> {
-    let token = add_user(rig, DENIED, "stolen --role reader");
-    rig.revoke_directly(&token);
-    add_user(rig, BOUNDED, "till --role manager --max-amount 5");
+pub(super) fn change(cluster: &Rig) -> Vec<Step> {
+    let token = add_user(cluster, DENIED, "stolen --role reader");
+    cluster.revoke_directly(&token);
+    add_user(cluster, BOUNDED, "till --role manager --max-amount 5");
     let allowed = first_payment("JPY", "till");
     let mut excess = allowed.clone();
     excess["transfers"][0]["amount"] = json!("6");

@@ -1,4 +1,4 @@
-//! The recorded requests for charts, terms of accounts, closed periods, searches and events.
+//! The recorded requests for charts, account controls, closed periods, searches and events.
 //!
 //! Each round has a ledger of its own, because a closing cannot be undone.
 

@@ -1,7 +1,7 @@
 //! Ends the recorded cluster with two transactions in doubt and a move in progress.
 //!
-//! n3 stops, and n1 dies at a failpoint, so g1 and g2 lose their majorities at a known step. g3 has its only replica on n2. It
-//! continues, and takes a snapshot with its side of all three; the other sides stay in the logs.
+//! n3 stops, and n1 dies at a failpoint, so g1 and g2 lose their majorities at a known step. g3 has its only replica on
+//! n2. It continues, and takes a snapshot with its side of all three; the other sides stay in the logs.
 
 use drachma_protocol::ids::{GroupId, NodeId, ShardId};
 use drachma_protocol::message::faults::{Failpoint, FailpointStep, FaultsCall};
@@ -25,20 +25,21 @@ const IN_G1: ShardId = ShardId(1);
 const IN_G3: ShardId = ShardId(4);
 
 /// Creates an account in JPY, and returns its name.
-fn open_in(rig: &Rig, api: &Api, shard: ShardId, rule: &str) -> String {
-    let map = rig.cluster.settings().shard_map();
+fn open_in(cluster: &Rig, api: &Api, shard: ShardId, rule: &str) -> String {
+    let map = cluster.cluster.settings().shard_map();
     let is_there = |name: &String| map.shard_of(name.parse::<AccountName>().unwrap().account(YEN)) == Some(shard);
     let name = (0..1000).map(|number| format!("party-{number}")).find(is_there).unwrap();
     api.put(&format!("/v1/ledgers/JPY/accounts/{name}"), json!({"rule": rule})).is(201);
     name
 }
 
-/// The payment that g1 commits without telling g3, and the checks that it takes effect there without a retry, and only once.
-fn decided(rig: &Rig, api: &Api) -> (Step, Vec<Step>) {
-    let payer = open_in(rig, api, IN_G1, "none");
-    let payee = open_in(rig, api, IN_G3, "no_overdraft");
+/// The payment that g1 commits without telling g3, and the checks that it takes effect there without a retry, and only
+/// once.
+fn decided(cluster: &Rig, api: &Api) -> (Step, Vec<Step>) {
+    let payer = open_in(cluster, api, IN_G1, "none");
+    let payee = open_in(cluster, api, IN_G3, "no_overdraft");
     let name = format!("decided@{YEN}:{payer}");
-    let key = key_in(rig, IN_G3, "decided");
+    let key = key_in(cluster, IN_G3, "decided");
     let payment = command(0, "txn decided.txn").with(format!(
         "name = '{name}'\nledger = 'JPY'\n\
          [[operations]]\ntransfer = {{ debit = '{payer}', credit = '{payee}', amount = '70' }}\n\
@@ -56,11 +57,12 @@ fn decided(rig: &Rig, api: &Api) -> (Step, Vec<Step>) {
     (payment, checks)
 }
 
-/// The transaction that g3 begins while g1 is down, and its checks. Its attempt may commit or abort, so they begin with a retry.
-fn undecided(rig: &Rig) -> (Step, Vec<Step>) {
+/// The transaction that g3 begins while g1 is down, and its checks. Its attempt may commit or abort, so they begin with
+/// a retry.
+fn undecided(cluster: &Rig) -> (Step, Vec<Step>) {
     // 41 is in g3, and 39 in a shard that has moved to g1.
-    rig.says(0, "account create ~41 ~39 --ledger JPY --rule none --no-history");
-    let key = key_in(rig, IN_G3, "undecided");
+    cluster.says(0, "account create ~41 ~39 --ledger JPY --rule none --no-history");
+    let key = key_in(cluster, IN_G3, "undecided");
     let transaction = command(0, "txn undecided.txn --id 302").with(format!(
         "[[operations]]\ntransfer = {{ debit = 41, credit = 39, amount = 30, ledger = {YEN} }}\n\
          [[operations]]\nadd = {{ key = '{key}', number = 1 }}\n"
@@ -75,40 +77,40 @@ fn undecided(rig: &Rig) -> (Step, Vec<Step>) {
 }
 
 /// Stops all nodes. Returns the checks for after their next start.
-pub(super) fn stop_halfway(rig: &mut Rig, api: &Api) -> Vec<Step> {
-    let (decided, first) = decided(rig, api);
-    let (undecided, second) = undecided(rig);
+pub(super) fn stop_halfway(cluster: &mut Rig, api: &Api) -> Vec<Step> {
+    let (decided, first) = decided(cluster, api);
+    let (undecided, second) = undecided(cluster);
     // A failpoint only sees messages that leave their node, and n3 must not take a leadership with it.
     for line in ["leader move g1 n1", "leader move g2 n1"] {
-        rig.says(0, line);
+        cluster.says(0, line);
     }
     // Otherwise an earlier decision could reach the failpoint.
-    rig.settled();
+    cluster.settled();
     // At this rate the ballast takes minutes, also after the next start.
-    rig.says(0, &format!("{MOVE} --rate 1KiB --detach"));
-    until("g3 has a part of the shard", || copied_bytes(rig).is_some_and(|bytes| bytes > 0));
-    rig.cluster.stop(&[N3]).unwrap();
+    cluster.says(0, &format!("{MOVE} --rate 1KiB --detach"));
+    until("g3 has a part of the shard", || copied_bytes(cluster).is_some_and(|bytes| bytes > 0));
+    cluster.cluster.stop(&[N3]).unwrap();
 
     let trap = Some(Failpoint { step: FailpointStep::Resolve, before: true, pause: false });
-    rig.ask(N1, 0, OperatorCall::Faults(FaultsCall { trap, ..FaultsCall::default() }));
-    let client = decided.begin(rig);
-    until("n1 reaches the failpoint", || rig.cluster.exit_status(N1).is_some());
+    cluster.ask(N1, 0, OperatorCall::Faults(FaultsCall { trap, ..FaultsCall::default() }));
+    let client = decided.begin(cluster);
+    until("n1 reaches the failpoint", || cluster.cluster.exit_status(N1).is_some());
     drop(client);
-    assert!(rig.log(N1).contains("reached a failpoint"), "{}", rig.log(N1));
-    assert_eq!(rig.totals(N2, G3).in_doubt, 1, "g3 waits for the decision");
+    assert!(cluster.log(N1).contains("reached a failpoint"), "{}", cluster.log(N1));
+    assert_eq!(cluster.totals(N2, G3).in_doubt, 1, "g3 waits for the decision");
 
     let transaction = raw_transaction(0x302, undecided.file().unwrap());
-    let client = rig.client.clone();
-    // It makes progress whenever the rig waits for a node.
-    rig.runtime.spawn(async move { client.transact(&transaction, None).await });
-    until("g3 has begun its transaction", || rig.totals(N2, G3).coordinated > 0);
-    let begun = rig.totals(N2, G3).applied.0;
+    let client = cluster.client.clone();
+    // It makes progress whenever the test cluster waits for a node.
+    cluster.runtime.spawn(async move { client.transact(&transaction, None).await });
+    until("g3 has begun its transaction", || cluster.totals(N2, G3).coordinated > 0);
+    let begun = cluster.totals(N2, G3).applied.0;
     until("g3 has a snapshot of all this", || {
-        fill_log(rig, IN_G3);
-        slots(rig, N2, G3, "snapshot").iter().any(|slot| *slot >= begun)
+        fill_log(cluster, IN_G3);
+        slots(cluster, N2, G3, "snapshot").iter().any(|slot| *slot >= begun)
     });
-    let totals = rig.totals(N2, G3);
-    rig.cluster.kill(N2).unwrap();
+    let totals = cluster.totals(N2, G3);
+    cluster.cluster.kill(N2).unwrap();
     assert!(totals.in_doubt > 0 && totals.coordinated > 0, "the attempt has timed out; try again on an idle machine");
     first.into_iter().chain(second).collect()
 }

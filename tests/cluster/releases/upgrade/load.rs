@@ -19,8 +19,9 @@ pub(super) const LEDGER: &str = "LOAD";
 const LEDGER_NUMBER: u32 = 7;
 /// The pause between two rounds, which keeps the number of small history files within bounds.
 const PACE: Duration = Duration::from_millis(400);
-/// Low enough that the shard is being copied most of the time. With small tables a piece has 1 KiB, and at this rate each waits for
-/// the one before. So a late move takes 2,000 commits in a row, and only a quiet machine ends it in time.
+/// Low enough that the shard is being copied most of the time. With small tables a piece has 1 KiB, and at this rate
+/// each waits for the one before. So a late move takes 2,000 commits in a row, and only a quiet machine ends it in
+/// time.
 const MOVE_RATE: &str = "1MiB";
 
 /// A thread that repeats a round of requests.
@@ -104,10 +105,10 @@ fn open(api: &Api, name: &str) -> [String; 2] {
     })
 }
 
-/// Runs command lines that must succeed, with the program that the rig has now.
-fn command_line(rig: &Rig) -> impl Fn(String) + Send + use<> {
-    let program = rig.program.clone();
-    let directory = rig.scratch.0.clone();
+/// Runs command lines that must succeed, with the program that the test cluster has now.
+fn command_line(cluster: &Rig) -> impl Fn(String) + Send + use<> {
+    let program = cluster.program.clone();
+    let directory = cluster.scratch.0.clone();
     move |line: String| {
         let words: Vec<&str> = line.split(' ').chain(["--timeout", "30s"]).collect();
         let output = command_as(&program, &directory, &words).stdin(Stdio::null()).output().unwrap();
@@ -116,8 +117,8 @@ fn command_line(rig: &Rig) -> impl Fn(String) + Send + use<> {
 }
 
 /// The rounds of the Rust client, with raw transfers. Like a command, it connects for each one.
-fn rust_client(rig: &Rig, debit: u128, credit: u128) -> impl FnMut(u64) -> u64 + Send + use<> {
-    let options = rig.cluster.client_options(Some(PATIENCE));
+fn rust_client(cluster: &Rig, debit: u128, credit: u128) -> impl FnMut(u64) -> u64 + Send + use<> {
+    let options = cluster.cluster.client_options(Some(PATIENCE));
     move |round| {
         let sending = Transfer { ledger: LEDGER_NUMBER, ..transfer(u128::from(round) + 1, debit, credit, 1) };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
@@ -127,15 +128,16 @@ fn rust_client(rig: &Rig, debit: u128, credit: u128) -> impl FnMut(u64) -> u64 +
     }
 }
 
-/// The rounds of a client library, through its driver in `clients/tests/drivers/`. It always leaves a hold open for the next round.
-fn library(rig: &Rig, driver: &Path, name: &str) -> impl FnMut(u64) -> u64 + Send + use<> {
+/// The rounds of a client library, through its driver in `clients/tests/drivers/`. It always leaves a hold open for the
+/// next round.
+fn library(cluster: &Rig, driver: &Path, name: &str) -> impl FnMut(u64) -> u64 + Send + use<> {
     let mut process = Running(Command::new(driver).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap());
     let mut results = BufReader::new(process.0.stdout.take().unwrap()).lines();
     let mut line = json!({
-        "endpoints": rig.cluster.endpoints(),
-        "identity": rig.cluster.data().join("tls/owner.pem"),
-        "urls": rig.cluster.http_urls(),
-        "token": rig.owner_token(),
+        "endpoints": cluster.cluster.endpoints(),
+        "identity": cluster.cluster.data().join("tls/owner.pem"),
+        "urls": cluster.cluster.http_urls(),
+        "token": cluster.owner_token(),
         "timeout_ms": 30_000,
     });
     let transfers = json!([{"ledger": LEDGER, "from": payer(name), "to": name, "amount": "1"}]);
@@ -176,19 +178,19 @@ impl Load {
     }
 
     /// Starts the libraries in `drivers`, the Rust client with raw transfers, and commands with named payments.
-    pub(super) fn add_clients(&mut self, rig: &Rig, api: &Api, drivers: &Path) {
+    pub(super) fn add_clients(&mut self, cluster: &Rig, api: &Api, drivers: &Path) {
         for name in ["python", "typescript", "go"] {
             let driver = drivers.join(name);
             if driver.exists() {
                 open(api, name);
-                self.clients.push(Worker::start(name, &self.gate, library(rig, &driver, name)));
+                self.clients.push(Worker::start(name, &self.gate, library(cluster, &driver, name)));
             } else {
                 skip(&format!("there is no driver for {name}"));
             }
         }
         let [from, to] = open(api, "raw").map(|number| number.parse().unwrap());
-        self.clients.push(Worker::start("raw", &self.gate, rust_client(rig, from, to)));
-        let run = command_line(rig);
+        self.clients.push(Worker::start("raw", &self.gate, rust_client(cluster, from, to)));
+        let run = command_line(cluster);
         open(api, "named");
         let start = format!("pay {} named 1 --ledger {LEDGER} --name named", payer("named"));
         self.clients.push(Worker::start("named", &self.gate, move |round| {
@@ -197,10 +199,10 @@ impl Load {
         }));
     }
 
-    /// Moves a shard back and forth with the rig's program, which takes over from any earlier one.
-    pub(super) fn keep_moving(&mut self, rig: &Rig) {
+    /// Moves a shard back and forth with the test cluster's program, which takes over from any earlier one.
+    pub(super) fn keep_moving(&mut self, cluster: &Rig) {
         self.stop_moving();
-        let run = command_line(rig);
+        let run = command_line(cluster);
         self.mover = Some(Worker::start("mover", &self.gate, move |round| {
             run(format!("shard move s1 {} --rate {MOVE_RATE}", ["g3", "g1"][round as usize % 2]));
             0
@@ -215,7 +217,9 @@ impl Load {
 
     /// Waits until each client and the mover have ended another round.
     pub(super) fn await_progress(&self) {
-        self.clients.iter().chain(&self.mover).for_each(Worker::await_round);
+        for worker in self.clients.iter().chain(&self.mover) {
+            worker.await_round();
+        }
     }
 
     /// Calls a function while no request and no move is in progress.

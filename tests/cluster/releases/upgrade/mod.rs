@@ -1,4 +1,4 @@
-//! Upgrades nine nodes to the test level, while all clients pay.
+//! Upgrades nine nodes to the test format version, while all clients pay.
 //!
 //! `./check.sh upgrade` builds what it needs, and runs it. `DRACHMA_DRIVERS` is the directory that
 //! `clients/tests/drivers/build.sh` has filled.
@@ -68,9 +68,9 @@ fn with_nodes(configuration: &str) -> String {
 
 /// The JSON lines of a command that must succeed.
 #[track_caller]
-fn rows(rig: &Rig, line: &str) -> Vec<Value> {
-    let said = rig.says(0, &format!("{line} --output json"));
-    said.lines().filter(|row| row.starts_with('{')).map(|row| serde_json::from_str(row).unwrap()).collect()
+fn rows(cluster: &Rig, line: &str) -> Vec<Value> {
+    let output = cluster.says(0, &format!("{line} --output json"));
+    output.lines().filter(|row| row.starts_with('{')).map(|row| serde_json::from_str(row).unwrap()).collect()
 }
 
 /// The cursor at the end of the change stream.
@@ -79,10 +79,10 @@ fn cursor_of_now(api: &Api) -> String {
     page["cursor"].as_str().unwrap().to_owned()
 }
 
-/// Asserts how many nodes know the test level, and the level of all groups.
+/// Asserts how many nodes know the test format version, and the format version of all groups.
 #[track_caller]
-fn assert_versions(rig: &Rig, upgraded: usize, level: u8) {
-    let status = rows(rig, "cluster upgrade status");
+fn assert_versions(cluster: &Rig, upgraded: usize, level: u8) {
+    let status = rows(cluster, "cluster upgrade status");
     let nodes_with = |known: u8| status.iter().filter(|row| row["node"].is_string() && row["level"] == known).count();
     assert_eq!([nodes_with(NEXT), nodes_with(FORMAT)], [upgraded, usize::from(NODES) - upgraded]);
     let levels: Vec<&Value> = status.iter().filter(|row| row["group"].is_string()).map(|row| &row["level"]).collect();
@@ -96,10 +96,10 @@ struct Backup {
 }
 
 impl Backup {
-    fn follow(rig: &Rig) -> Backup {
-        let mut command = rig.command(&["backup", BACKUP, "--follow", "--timeout", "30s"]);
+    fn follow(cluster: &Rig) -> Backup {
+        let mut command = cluster.command(&["backup", BACKUP, "--follow", "--timeout", "30s"]);
         let process = Running(command.stdout(Stdio::null()).spawn().unwrap());
-        Backup { process, objects: rig.scratch.0.join(BACKUP).join("changes") }
+        Backup { process, objects: cluster.scratch.0.join(BACKUP).join("changes") }
     }
 
     fn await_object(&mut self) {
@@ -136,7 +136,7 @@ impl Reader {
             let path = format!("/v1/changes?from={}&ledger={}&limit=1000", self.cursor, load::LEDGER);
             let page = api.get(&path).is(200).json;
             self.cursor = page["cursor"].as_str().unwrap().to_owned();
-            let content = |it: &Value| json!({"id": it["id"], "timestamp": it["timestamp"], "changes": it["changes"]});
+            let content = |transaction: &Value| json!({"id": transaction["id"], "timestamp": transaction["timestamp"], "changes": transaction["changes"]});
             self.transactions.extend(page["transactions"].as_array().unwrap().iter().map(content));
             if page["has_more"] != true {
                 return;
@@ -157,17 +157,17 @@ impl Reader {
 }
 
 /// What must hold after each step of the operator.
-fn check(rig: &Rig, api: &Api, answers: &Answers, load: &Load, backup: &mut Backup, reader: &mut Reader) {
+fn check(cluster: &Rig, api: &Api, answers: &Answers, load: &Load, backup: &mut Backup, reader: &mut Reader) {
     load.await_progress();
     // These end with an audit, which needs a moment without writes.
     let is_run = |request: &str| request.starts_with("drachma run");
-    answers.check(rig, api, |request| !is_run(request));
+    answers.check(cluster, api, |request| !is_run(request));
     reader.catch_up(api);
     backup.await_object();
     load.paused(|| {
-        answers.check(rig, api, is_run);
-        // This also compares the digests of old and new replicas (hazard G48).
-        rig.says(0, "cluster audit");
+        answers.check(cluster, api, is_run);
+        // This also compares the digests of old and new replicas.
+        cluster.says(0, "cluster audit");
     });
     load.await_progress();
 }
@@ -175,31 +175,31 @@ fn check(rig: &Rig, api: &Api, answers: &Answers, load: &Load, backup: &mut Back
 /// Restores the backup into a cluster of another shape, which must have the same books. The old program does
 /// that, as on the way back after `cluster upgrade finish`.
 fn check_restore(backup: &str, answers: &Answers, is_wanted: fn(&str) -> bool, paid: &load::Paid) {
-    let rig = restore(backup, &configuration(3, &[&[1, 2, 3], &[1, 2, 3]]));
-    let api = Api::new(&rig);
-    answers.check(&rig, &api, is_wanted);
+    let cluster = restore(backup, &configuration(3, &[&[1, 2, 3], &[1, 2, 3]]));
+    let api = Api::new(&cluster);
+    answers.check(&cluster, &api, is_wanted);
     paid.check(&api);
-    rig.says(0, "cluster audit");
+    cluster.says(0, "cluster audit");
 }
 
 #[test]
 #[ignore = "it needs the drivers of the clients; run `./check.sh upgrade`"]
 fn a_cluster_is_upgraded_under_load_and_all_features_work_on_its_old_data() {
     let drivers = directory_in("DRACHMA_DRIVERS");
-    let mut rig = Rig::up("upgrade", &with_nodes(CLUSTER));
-    let script = rig.scratch.file("new", &format!("#!/bin/sh\nDRACHMA_NEXT_LEVEL=1 exec '{BINARY}' \"$@\"\n"));
+    let mut cluster = Rig::up("upgrade", &with_nodes(CLUSTER));
+    let script = cluster.scratch.file("new", &format!("#!/bin/sh\nDRACHMA_NEXT_LEVEL=1 exec '{BINARY}' \"$@\"\n"));
     let new = Path::new(&script);
     fs::set_permissions(new, fs::Permissions::from_mode(0o755)).unwrap();
-    let api = Api::new(&rig);
-    let answers = stored::fill(&rig, &api);
+    let api = Api::new(&cluster);
+    let answers = stored::fill(&cluster, &api);
     let mut load = Load::new(&api);
-    load.add_clients(&rig, &api, &drivers);
-    stored::force_snapshots(&rig);
-    load.keep_moving(&rig);
-    let mut backup = Backup::follow(&rig);
+    load.add_clients(&cluster, &api, &drivers);
+    stored::force_snapshots(&cluster);
+    load.keep_moving(&cluster);
+    let mut backup = Backup::follow(&cluster);
     let mut reader = Reader::new();
-    assert_versions(&rig, 0, FORMAT);
-    check(&rig, &api, &answers, &load, &mut backup, &mut reader);
+    assert_versions(&cluster, 0, FORMAT);
+    check(&cluster, &api, &answers, &load, &mut backup, &mut reader);
 
     // The first step leaves most of g1 new, and most of the other groups old.
     for (step, nodes, program, upgraded) in [
@@ -209,48 +209,48 @@ fn a_cluster_is_upgraded_under_load_and_all_features_work_on_its_old_data() {
         ("upgrade again", "", new, 9),
     ] {
         println!("== {step}");
-        rig.says(0, &format!("cluster rolling-restart{nodes} --wait 2m --binary {}", program.display()));
-        assert_versions(&rig, upgraded, FORMAT);
-        check(&rig, &api, &answers, &load, &mut backup, &mut reader);
+        cluster.says(0, &format!("cluster rolling-restart{nodes} --wait 2m --binary {}", program.display()));
+        assert_versions(&cluster, upgraded, FORMAT);
+        check(&cluster, &api, &answers, &load, &mut backup, &mut reader);
     }
 
     println!("== upgrade the operator's commands, and finish");
-    rig.program = new.into();
-    load.keep_moving(&rig);
+    cluster.program = new.into();
+    load.keep_moving(&cluster);
     backup.stop();
-    let mut backup = Backup::follow(&rig);
+    let mut backup = Backup::follow(&cluster);
     backup.await_object();
     // It waits for snapshots. With small tables, each move has left them thousands of files to sync.
-    let finished = rig.command(&["cluster", "upgrade", "finish", "--timeout", "5m"]).output().unwrap();
+    let finished = cluster.command(&["cluster", "upgrade", "finish", "--timeout", "5m"]).output().unwrap();
     assert!(finished.status.success(), "{finished:?}");
-    assert_versions(&rig, 9, NEXT);
-    check(&rig, &api, &answers, &load, &mut backup, &mut reader);
+    assert_versions(&cluster, 9, NEXT);
+    check(&cluster, &api, &answers, &load, &mut backup, &mut reader);
 
-    // The old commands keep working, because the test level leaves the change stream as it is.
-    rig.program = BINARY.into();
-    load.paused(|| answers.check(&rig, &api, |request| request.starts_with("drachma")));
-    rig.program = new.into();
+    // The old commands keep working, because the test format version leaves the change stream as it is.
+    cluster.program = BINARY.into();
+    load.paused(|| answers.check(&cluster, &api, |request| request.starts_with("drachma")));
+    cluster.program = new.into();
 
     println!("== compare the books, and restore the backup");
     let paid = load.stop();
     paid.check(&api);
     reader.assert_complete(&api);
-    rig.says(0, "cluster audit");
+    cluster.says(0, "cluster audit");
     assert_eq!(backup.stop(), Some(0));
-    rig.says(0, &format!("backup {BACKUP}"));
-    rig.expect(0, &format!("backup verify {BACKUP}"), "against the cluster's state");
-    check_restore(&rig.scratch.path(BACKUP), &answers, |_| true, &paid);
+    cluster.says(0, &format!("backup {BACKUP}"));
+    cluster.expect(0, &format!("backup verify {BACKUP}"), "against the cluster's state");
+    check_restore(&cluster.scratch.path(BACKUP), &answers, |_| true, &paid);
 
     println!("== use all features");
-    features::use_all(&rig, &api);
+    features::use_all(&cluster, &api);
     // Freezes and closings do not change the outcome of an old name.
     let is_retry = |request: &str| request.starts_with("POST");
-    answers.check(&rig, &api, is_retry);
+    answers.check(&cluster, &api, is_retry);
     paid.check(&api);
-    rig.says(0, "cluster audit");
-    rig.says(0, &format!("backup {BACKUP}"));
-    rig.expect(0, &format!("backup verify {BACKUP}"), "against the cluster's state");
+    cluster.says(0, "cluster audit");
+    cluster.says(0, &format!("backup {BACKUP}"));
+    cluster.expect(0, &format!("backup verify {BACKUP}"), "against the cluster's state");
 
     println!("== recover from a damaged survivor, and go back by a restore");
-    check_restore(&features::recover(&rig), &answers, is_retry, &paid);
+    check_restore(&features::recover(&cluster), &answers, is_retry, &paid);
 }

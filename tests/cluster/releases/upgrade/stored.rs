@@ -20,15 +20,16 @@ pub(super) struct Answers(Vec<(String, Step)>);
 
 impl Answers {
     /// Repeats the wanted requests, which must get the same answers.
-    pub(super) fn check(&self, rig: &Rig, api: &Api, is_wanted: impl Fn(&str) -> bool) {
+    pub(super) fn check(&self, cluster: &Rig, api: &Api, is_wanted: impl Fn(&str) -> bool) {
         for (_, step) in self.0.iter().filter(|(request, _)| is_wanted(request)) {
-            step.run(rig, api);
+            step.run(cluster, api);
         }
     }
 }
 
-/// Sends the requests that are stored with an old backup. Their answers there have the dates and cursors of another cluster.
-pub(super) fn fill(rig: &Rig, api: &Api) -> Answers {
+/// Sends the requests that are stored with an old backup. Their answers there have the dates and cursors of another
+/// cluster.
+pub(super) fn fill(cluster: &Rig, api: &Api) -> Answers {
     for (ledger, number, scale) in [("EUR", 978, 2), ("PTS", 2, 0)] {
         api.put(&format!("/v1/ledgers/{ledger}"), json!({"number": number, "scale": scale})).is(201);
         api.put(&format!("/v1/ledgers/{ledger}/accounts/bank"), json!({"rule": "none"})).is(201);
@@ -47,7 +48,7 @@ pub(super) fn fill(rig: &Rig, api: &Api) -> Answers {
         fields["request"] = json!(request);
         fields["answer"] = Value::Null;
         let step: Step = serde_json::from_value(fields).unwrap();
-        step.run(rig, api);
+        step.run(cluster, api);
         steps.push((request, step));
     }
     await_expiry(api, "expired-1");
@@ -56,11 +57,11 @@ pub(super) fn fill(rig: &Rig, api: &Api) -> Answers {
         pay_customers(api, batch);
     }
     for line in ["account move 11 g2", "account move 12 g3", "shard move s0 g2", "shard move s3 g1"] {
-        rig.says(0, line);
+        cluster.says(0, line);
     }
-    rig.says(0, "group member add g1 n9 --read-only");
-    rig.says(0, "cluster placement set balance=off");
-    Answers(steps.into_iter().map(|(request, step)| (request, step.recorded(rig, api))).collect())
+    cluster.says(0, "group member add g1 n9 --read-only");
+    cluster.says(0, "cluster placement set balance=off");
+    Answers(steps.into_iter().map(|(request, step)| (request, step.recorded(cluster, api))).collect())
 }
 
 /// Pays new accounts, so that each kind of row fills history files.
@@ -76,16 +77,16 @@ fn pay_customers(api: &Api, batch: usize) {
 }
 
 /// Fills the logs until each voter has a snapshot with history files. The filler is a long condition that fails.
-pub(super) fn force_snapshots(rig: &Rig) {
+pub(super) fn force_snapshots(cluster: &Rig) {
     let has_history = |node: NodeId| {
-        let snapshots = rig.cluster.data().join(format!("{node}/snapshots"));
+        let snapshots = cluster.cluster.data().join(format!("{node}/snapshots"));
         !named(&snapshots, &format!("g{}-", node.0.div_ceil(3)), ".history").is_empty()
     };
     let long = "x".repeat(100_000);
     let mut key = 0;
     until("every voter has a snapshot", || {
         key += 1;
-        rig.says(1, &format!("kv cas filler-{key} {long} never"));
-        rig.nodes().into_iter().all(has_history)
+        cluster.says(1, &format!("kv cas filler-{key} {long} never"));
+        cluster.nodes().into_iter().all(has_history)
     });
 }

@@ -16,7 +16,7 @@ pub(super) fn command(local: &LocalCluster, words: &[&str]) -> Command {
     command_with(local, &local.data().join("cluster.toml"), words)
 }
 
-/// The same with another configuration.
+/// Like `command`, with another configuration file.
 pub(super) fn command_with(local: &LocalCluster, config: &Path, words: &[&str]) -> Command {
     let mut command = Command::new(local.executable());
     command.args(words).arg("--config").arg(config);
@@ -31,8 +31,8 @@ pub(super) fn command_with(local: &LocalCluster, config: &Path, words: &[&str]) 
 /// Runs a command; the error has its output.
 pub(super) fn run(command: &mut Command) -> Result<(), String> {
     let output = command.output().map_err(|error| error.to_string())?;
-    let said = || String::from_utf8_lossy(&[&output.stdout[..], &output.stderr[..]].concat()).trim().to_owned();
-    if output.status.success() { Ok(()) } else { Err(said()) }
+    let printed = || String::from_utf8_lossy(&[&output.stdout[..], &output.stderr[..]].concat()).trim().to_owned();
+    if output.status.success() { Ok(()) } else { Err(printed()) }
 }
 
 /// A running `drachma backup --follow`.
@@ -55,7 +55,8 @@ impl Backup {
         Ok(Backup { process, place, log })
     }
 
-    /// Stops it, and continues the backup to the end. That adds the cluster's own digests, with which `verify` compares.
+    /// Stops it, and continues the backup to the end. That adds the cluster's own digests, with which `verify`
+    /// compares.
     pub(super) fn judge(mut self, local: &LocalCluster) -> Verdict {
         let has_run = self.process.try_wait().is_ok_and(|status| status.is_none())
             && kill_process(Pid::from_child(&self.process), Signal::TERM).is_ok()

@@ -1,6 +1,6 @@
-//! The back office of `chaos run --http`, in a ledger of its own. A manager freezes a card that others are paying with, and raises a
-//! credit line. An accountant closes one period after another, while late bookings race the closings. [`Seen`] checks the answers, and
-//! [`Closed`] is what must stay the same for good.
+//! The back-office clients of `chaos run --http`, which use a ledger of their own. A manager freezes a card that others
+//! are paying with, and raises a credit line. An accountant closes one period after another, while late bookings race
+//! the closings. [`Seen`] checks the responses, and [`Closed`] holds the reports that must never change again.
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -21,7 +21,7 @@ use super::shop::insist;
 
 const LEDGER: &str = "CHF";
 const PATH: &str = "/v1/ledgers/CHF";
-/// The outcome of a transaction that has no rejection's code.
+/// The outcome of a committed transaction. Any other outcome is the code of a rejection.
 const COMMITTED: &str = "committed";
 /// How long before the present a closed period ends, in microseconds. Late bookings go back twice as far.
 const MARGIN: u64 = 2_000_000;
@@ -62,6 +62,7 @@ struct Seen {
 
 impl Seen {
     fn judge(&self) -> Result<(), String> {
+        // A debit must be rejected if it lies wholly within a freeze, and may be if it overlaps one.
         for (during, outcome) in &self.debits {
             let is_within = |[freeze, thaw]: &[During; 2]| freeze.end < during.start && during.end < thaw.start;
             let overlaps = |[freeze, thaw]: &[During; 2]| freeze.start <= during.end && during.start <= thaw.end;
@@ -72,6 +73,8 @@ impl Seen {
                 return Err(format!("a debit has the outcome `{outcome}`, but its card was {card}"));
             }
         }
+
+        // A booking must be rejected if its period was closed before it began, and may be if the two raced.
         for booking in &self.bookings {
             let periods = || self.periods.iter().filter(|period| booking.effective < period.before);
             let must = periods().any(|period| period.during.end < booking.during.start);
@@ -80,9 +83,12 @@ impl Seen {
                 return Err(format!("the period of {booking:?} was {}", if must { "closed" } else { "open" }));
             }
         }
+
+        // The report of a closed period includes every booking that ever committed in it.
         for Period { before, report, .. } in &self.periods {
-            let booked = self.bookings.iter().filter(|it| it.effective < *before && it.outcome == COMMITTED);
-            let booked = amount(booked.map(|it| it.cents).sum());
+            let booked =
+                self.bookings.iter().filter(|booking| booking.effective < *before && booking.outcome == COMMITTED);
+            let booked = amount(booked.map(|booking| booking.cents).sum());
             if report["complete"] != true || report["lines"][0]["credits"] != booked {
                 return Err(format!("{booked} were booked before {}, but its report is {report}", date::show(*before)));
             }
@@ -108,7 +114,7 @@ pub(super) struct Office {
     clients: JoinSet<Result<(), String>>,
 }
 
-/// What a client does, again and again.
+/// The task that a client repeats.
 #[derive(Clone, Copy)]
 enum Duty {
     Pay,
@@ -127,16 +133,16 @@ impl Office {
         let mut first = Clerk::new(site, rng.fork());
         first.open().await.map_err(Failure::failed)?;
         let mut clients = JoinSet::new();
-        for duty in [Duty::Pay, Duty::Pay, Duty::Freeze, Duty::Lend, Duty::Book, Duty::Book, Duty::Close] {
-            clients.spawn(Clerk { shared: first.shared.clone(), rng: rng.fork(), debt: 0 }.run(duty));
+        for task in [Duty::Pay, Duty::Pay, Duty::Freeze, Duty::Lend, Duty::Book, Duty::Book, Duty::Close] {
+            clients.spawn(Clerk { shared: first.shared.clone(), rng: rng.fork(), debt: 0 }.run(task));
         }
         Ok(Office { shared: first.shared, clients })
     }
 
     /// Lets every request get its final answer, and checks the answers. Returns the closed periods, too.
-    pub(super) async fn close(self, patience: Duration) -> (Verdict, Closed) {
+    pub(super) async fn close(self, time_limit: Duration) -> (Verdict, Closed) {
         self.shared.stop.store(true, Ordering::Relaxed);
-        let ended = match timeout(patience, self.clients.join_all()).await {
+        let ended = match timeout(time_limit, self.clients.join_all()).await {
             Ok(results) => results.into_iter().collect::<Result<(), String>>(),
             Err(_) => Err("a client still has no final answer".to_owned()),
         };
@@ -169,7 +175,8 @@ impl Closed {
         self.0.len()
     }
 
-    /// Checks that a cluster has the same reports, both from its kept totals and from its postings, and that it rejects a late booking.
+    /// Checks that a cluster has the same reports, both from its kept totals and from its postings, and that it rejects
+    /// a late booking.
     pub(super) async fn are_final_at(&self, site: Site, rng: Rng) -> Result<(), String> {
         let mut clerk = Clerk::new(site, rng);
         for Period { before, report, .. } in &self.0 {
@@ -221,16 +228,16 @@ impl Clerk {
         self.shared.seen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn run(mut self, duty: Duty) -> Result<(), String> {
+    async fn run(mut self, task: Duty) -> Result<(), String> {
         while !self.shared.stop.load(Ordering::Relaxed) {
-            let mean = match duty {
+            let mean_pause = match task {
                 Duty::Pay => self.pay().await.map(|()| SHORT_PAUSE),
                 Duty::Freeze => self.freeze().await.map(|()| LONG_PAUSE),
                 Duty::Lend => self.lend().await.map(|()| LONG_PAUSE),
                 Duty::Book => self.book().await.map(|()| SHORT_PAUSE),
                 Duty::Close => self.close().await.map(|()| LONG_PAUSE),
             }?;
-            sleep(Duration::from_millis(self.rng.below(2 * mean))).await;
+            sleep(Duration::from_millis(self.rng.below(2 * mean_pause))).await;
         }
         Ok(())
     }
@@ -297,7 +304,8 @@ impl Clerk {
         self.pay().await
     }
 
-    /// Raises a limit, spends it to the last cent, and forces two more. A repayment passes although the account stays below its floor.
+    /// Raises a limit, spends it to the last cent, and forces two more. A repayment passes although the account stays
+    /// below its floor.
     async fn lend(&mut self) -> Result<(), String> {
         let cents = 1 + self.rng.below(10_000);
         self.expect(update("loan", "overdraft_limit", &amount(self.debt + cents)), COMMITTED).await?;

@@ -70,7 +70,7 @@ impl fmt::Display for Missing {
     }
 }
 
-/// Judges a run that has attempted this many faults. The `missed` steps, counted from 1, were never due.
+/// Checks a run that attempted `attempts` faults. The `missed` steps, counted from 1, were never due.
 pub(super) fn judge(script: &Script, attempts: usize, missed: &[usize], was_seen: impl Fn(Effect) -> bool) -> Verdict {
     let mut problems = Vec::new();
     let mut is_every_attempt_certain = true;

@@ -38,14 +38,14 @@ pub(super) struct Growth {
 struct Operator {
     client: Client,
     leaders: Leaders,
-    /// The facts of all nodes.
+    /// The cluster maps of all nodes, merged.
     map: Arc<Mutex<ClusterMap>>,
 }
 
 impl Growth {
-    /// For a cluster that was founded with this map.
-    pub(super) fn new(founding: ClusterMap, client: Client, leaders: Leaders) -> Growth {
-        let operator = Operator { client, leaders, map: Arc::new(Mutex::new(founding)) };
+    /// Starts from the map that the cluster was bootstrapped with.
+    pub(super) fn new(initial_map: ClusterMap, client: Client, leaders: Leaders) -> Growth {
+        let operator = Operator { client, leaders, map: Arc::new(Mutex::new(initial_map)) };
         Growth { operator, tasks: JoinSet::new(), effects: BTreeSet::new(), polls: JoinSet::new() }
     }
 
@@ -104,8 +104,8 @@ impl Operator {
 
     async fn poll(self, node: NodeId) {
         loop {
-            let asked = self.client.operator(node, GroupId::NONE, OperatorCall::Cluster(NoArguments {}), ANSWER);
-            if let Ok(OperatorAnswer::Cluster(page)) = asked.await {
+            let request = self.client.operator(node, GroupId::NONE, OperatorCall::Cluster(NoArguments {}), ANSWER);
+            if let Ok(OperatorAnswer::Cluster(page)) = request.await {
                 self.map.lock().unwrap_or_else(PoisonError::into_inner).merge(&page.map);
             }
             tokio::time::sleep(POLL).await;
@@ -119,14 +119,14 @@ impl Operator {
 
     /// Gives an order to all nodes at once; returns how many have carried it out.
     async fn order_all(&self, order: ClusterOrder) -> usize {
-        let mut asked = JoinSet::new();
+        let mut requests = JoinSet::new();
         for node in self.nodes() {
             let client = self.client.clone();
             let call = OperatorCall::ChangeCluster(ClusterCall { order: order.clone() });
-            asked.spawn(async move { client.operator(node, GroupId::NONE, call, ANSWER).await.ok() });
+            requests.spawn(async move { client.operator(node, GroupId::NONE, call, ANSWER).await.ok() });
         }
         let is_done = |answer: &&OperatorAnswer| matches!(answer, OperatorAnswer::ChangeCluster(done) if matches!(done.result, ClusterResult::Done(_)));
-        asked.join_all().await.iter().flatten().filter(is_done).count()
+        requests.join_all().await.iter().flatten().filter(is_done).count()
     }
 
     async fn change_members(self, group: GroupId, call: MembersCall) -> Effect {
@@ -138,6 +138,7 @@ impl Operator {
     }
 
     async fn add_group(self, fact: GroupFact) -> Effect {
+        // A majority of the nodes must reserve the group's id before it is bootstrapped.
         while 2 * self.order_all(ClusterOrder::ReserveGroup(fact.clone())).await <= self.nodes().len() {
             tokio::time::sleep(PAUSE).await;
         }
@@ -152,7 +153,7 @@ impl Operator {
     async fn remove_group(self, group: GroupId) -> Effect {
         while self.open(group).is_some() {
             let others: Vec<GroupId> =
-                self.map().data_groups().map(|fact| fact.group).filter(|it| *it != group).collect();
+                self.map().data_groups().map(|fact| fact.group).filter(|other| *other != group).collect();
             if let Some(OperatorAnswer::Shards(page)) =
                 self.ask_leader(group, OperatorCall::Shards(NoArguments {})).await
             {
@@ -162,7 +163,7 @@ impl Operator {
                     self.ask_leader(group, OperatorCall::Move(MoveCall { order })).await;
                 }
             }
-            // It refuses as long as it has anything.
+            // The group refuses to close until it is empty.
             self.ask_leader(group, OperatorCall::Close(NoArguments {})).await;
             tokio::time::sleep(PAUSE).await;
         }

@@ -25,11 +25,11 @@ pub(super) fn judge(recorded: &Recorded) -> Verdict {
             State::Undecided,
             format!("{} could not be checked within {} s", count(keys.len(), "key"), PATIENCE.as_secs()),
         ),
-        verify::Verdict::Unclear(what) => (State::Undecided, what),
+        verify::Verdict::Unclear(reason) => (State::Undecided, reason),
         verify::Verdict::NothingRead => (State::Undecided, crate::verify::NOTHING_READ.to_owned()),
         verify::Verdict::Bad { about, part, .. } => {
             let part: Vec<String> =
-                part.iter().map(|told| format!("process {}: {}", told.process, told.what)).collect();
+                part.iter().map(|operation| format!("process {}: {}", operation.process, operation.what)).collect();
             (State::Bad, format!("not linearizable, operations on {about}: {}", part.join("; ")))
         }
     };

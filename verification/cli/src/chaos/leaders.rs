@@ -18,7 +18,7 @@ const ANSWER: Duration = Duration::from_millis(100);
 pub(super) struct Leaders(Arc<Mutex<BTreeMap<GroupId, NodeId>>>);
 
 impl Leaders {
-    /// Who leads, as far as is known.
+    /// The last known leader of each group.
     pub(super) fn known(&self) -> BTreeMap<GroupId, NodeId> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }

@@ -71,10 +71,10 @@ impl Load {
         let mut clients = JoinSet::new();
         for number in 0..script.clients {
             let player = shared.stage.play().player(shared.stage.map(), rng.next_u64());
-            let patience = (number % 2 == 1).then_some(IMPATIENCE);
-            let late = pace * number / script.clients;
-            let one = One { shared: shared.clone(), client: client.recorded(recorder), player, patience };
-            clients.spawn(one.run(pace, late));
+            let deadline = (number % 2 == 1).then_some(IMPATIENCE);
+            let start_delay = pace * number / script.clients;
+            let worker = One { shared: shared.clone(), client: client.recorded(recorder), player, patience: deadline };
+            clients.spawn(worker.run(pace, start_delay));
         }
         Ok(Load { shared, clients })
     }
@@ -107,18 +107,18 @@ impl Load {
         self.shared.seen()
     }
 
-    /// Lets every client finish its operation; returns how many have not within `patience`.
-    pub(super) async fn stop(&mut self, patience: Duration) -> usize {
+    /// Lets every client finish its operation, and returns how many are still busy after `timeout`.
+    pub(super) async fn stop(&mut self, timeout: Duration) -> usize {
         self.shared.stop.store(true, Ordering::Relaxed);
         let all = async { while self.clients.join_next().await.is_some() {} };
-        let _ = tokio::time::timeout(patience, all).await;
+        let _ = tokio::time::timeout(timeout, all).await;
         self.clients.len()
     }
 
     /// Checks the invariant of the workload after all writes have ended.
     pub(super) async fn check_end(&self, client: &Client) -> Result<(), Flaw> {
-        if let Some(flaw) = self.seen().flaws.first() {
-            return Err(flaw.clone());
+        if let Some(violation) = self.seen().flaws.first() {
+            return Err(violation.clone());
         }
         let transfers = self.seen().transfers.clone();
         let left = self.shared.stage.close(client).await?;
@@ -151,8 +151,8 @@ struct One {
 }
 
 impl One {
-    async fn run(mut self, pace: Duration, late: Duration) {
-        let mut next = tokio::time::Instant::now() + late;
+    async fn run(mut self, pace: Duration, start_delay: Duration) {
+        let mut next = tokio::time::Instant::now() + start_delay;
         while !self.shared.stop.load(Ordering::Relaxed) {
             // In short steps, so that an idle client can be stopped quickly.
             let now = tokio::time::Instant::now();

@@ -1,9 +1,13 @@
 //! `drachma chaos`: runs a fault script on real processes, or on a simulated cluster.
 //!
-//! [`read`] parses the script. Its director in `drachma_sim` decides what to do when, for both kinds of cluster.
-//! [`real`] shows it the processes, and [`nodes`] and [`growth`] carry out its actions, while the clients of [`load`] run a
-//! workload, and those of [`shop`] and [`controls`] use HTTP; [`sequels`] then moves, restores and recovers the cluster. [`simulated`] runs
-//! a script in the simulator. Both produce a [`report`], which [`page`] converts to a file for a browser.
+//! [`read`] parses the script. For both kinds of cluster, the director in `drachma_sim` decides which fault to inject
+//! when.
+//!
+//! [`real`] runs a script on processes: [`nodes`] and [`growth`] carry out the director's actions, while the clients of
+//! [`load`] run a workload and those of [`shop`] and [`controls`] use HTTP. Afterwards [`sequels`] moves shards,
+//! restores a backup and recovers the cluster. [`simulated`] runs a script in the simulator.
+//!
+//! Both produce a [`report`], which [`page`] renders as HTML.
 
 mod commands;
 mod controls;
@@ -41,7 +45,8 @@ use report::Report;
 /// The default cluster of a script: three groups of three replicas, where every account exists.
 const CLUSTER: &str = include_str!("cluster.toml");
 
-/// What it needs for `rot`: history files after seconds, and a scrubber that finds a flip before the next ones come.
+/// Extra settings for scripts that use `rot`: history files appear within seconds, and the scrubber finds each flipped
+/// bit before the next one.
 const ROTTING: &str = "scrub_every = \"10s\"\n[chaos]\nallowed = true\nsmall_tables = true\n";
 
 /// `drachma chaos`.
@@ -84,7 +89,7 @@ pub(crate) struct ChaosArgs {
 /// A script with its options.
 struct Plan {
     file: String,
-    /// The options that change the run compared with the file.
+    /// The command-line options that override the script, needed to repeat the run.
     otherwise: String,
     script: Script,
     settings: Settings,
@@ -94,7 +99,7 @@ struct Plan {
 }
 
 impl Plan {
-    /// The cluster's nodes and groups at its founding.
+    /// The cluster's initial nodes and groups.
     fn cluster(&self) -> ClusterMap {
         self.settings.cluster_map().clone()
     }
@@ -115,7 +120,7 @@ pub(crate) fn example() -> String {
     };
     format!(
         "name a fault script. This one starts a temporary cluster, and kills a leader under load:\n{commands}\n\
-         docs/guides/inject-faults.md explains how to write your own."
+         docs/internals/testing.md#inject-faults explains how to write your own."
     )
 }
 
@@ -141,6 +146,7 @@ pub(crate) fn run(args: &ChaosArgs, globals: &Globals) -> Outcome {
     if let Some(length) = args.length {
         script.length = u64::try_from(length.as_micros()).unwrap_or(FOR_EVER);
     }
+
     let play = Play::new(script.workload, settings.accounts());
     if play.is_homeless(&settings.shard_map()) {
         let why = "creates its own accounts, which placement by ranges does not allow";
@@ -150,12 +156,15 @@ pub(crate) fn run(args: &ChaosArgs, globals: &Globals) -> Outcome {
     if let Some(why) = script.simulator_only.as_ref().filter(|_| !args.sim) {
         return Err(Failure::usage(format!("{file} runs only in the simulator ({why}); add --sim")));
     }
+
     let random = || drachma::id::random().map(|random| u64::from(random as u32));
     let seed = args.seed.map_or_else(random, Ok).map_err(|error| Failure::failed(format!("no seed: {error}")))?;
     let length = args.length.map_or_else(String::new, |length| format!(" --for {}", units::show(length)));
     let config = globals.config.as_ref().map_or_else(String::new, |path| format!(" --config {}", path.display()));
-    let otherwise = length + &config + if args.http { " --http" } else { "" };
-    let plan = Plan { file, otherwise, script, settings, seed, history: args.history.clone(), http: args.http };
+    let overrides = length + &config + if args.http { " --http" } else { "" };
+    let plan =
+        Plan { file, otherwise: overrides, script, settings, seed, history: args.history.clone(), http: args.http };
+
     let report = if args.sim { simulated::run(&plan) } else { real::run(&plan)? };
     if let Some(path) = &args.html {
         let written = std::fs::write(path, page::page(&report));

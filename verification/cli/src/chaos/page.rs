@@ -26,7 +26,7 @@ const STYLE: &str = ":root{color-scheme:light dark;font:14px/1.5 system-ui,sans-
                      0;vertical-align:top}.pass{color:#18794e}.fail{color:#c62a2f;font-weight:bold}.undecided{color:#ad5700}svg{width:100%;height:auto}svg \
                      text{font-size:11px;fill:currentColor}.grid{stroke:currentColor;stroke-opacity:.15}.fault{fill:#c62a2f;fill-opacity:.35}.shade{fill:#c62a2f;fill-opacity:.06}.rate{fill:#3b7dd8;fill-opacity:.5}.median{fill:none;stroke:#18794e;stroke-width:1.5}.most{fill:none;stroke:#ad5700}.muted{opacity:.7}";
 
-/// The page.
+/// Renders the whole page.
 pub(super) fn page(report: &Report) -> String {
     let title = escaped(&format!("{} ({})", report.script, report.state().word()));
     let mut text = format!(
@@ -34,14 +34,14 @@ pub(super) fn page(report: &Report) -> String {
          <title>{title}</title><style>{STYLE}</style><h1>{}</h1>",
         escaped(&report.proves)
     );
-    let place = if report.simulated { "simulated" } else { "real processes" };
+    let environment = if report.simulated { "simulated" } else { "real processes" };
     let workload = report.workload;
     let clients = report.clients;
     let seed = report.seed;
     // Writing to a string cannot fail.
     let _ = write!(
         text,
-        "<p>{}, {place}, workload {workload}, {}, seed {seed}<br>{}<br><code>{}</code></p>",
+        "<p>{}, {environment}, workload {workload}, {}, seed {seed}<br>{}<br><code>{}</code></p>",
         escaped(&report.script),
         count(clients, "client"),
         escaped(&report.summary()),
@@ -51,15 +51,15 @@ pub(super) fn page(report: &Report) -> String {
     for verdict in &report.verdicts {
         let word = verdict.state.word();
         let checker = verdict.checker;
-        let what = escaped(&verdict.text);
-        let _ = write!(text, "<tr><td class=\"{word}\">{word}<td>{checker}<td>{what}");
+        let description = escaped(&verdict.text);
+        let _ = write!(text, "<tr><td class=\"{word}\">{word}<td>{checker}<td>{description}");
     }
     text.push_str("</table>");
     diagram(&mut text, report);
     text.push_str("<table><tr><th>at<th>for<th>what");
-    for Event { at, length, text: what } in &report.events {
+    for Event { at, length, text: description } in &report.events {
         let lasts = length.map_or_else(String::new, shown);
-        let _ = write!(text, "<tr><td>{}<td>{lasts}<td>{}", shown(*at), escaped(what));
+        let _ = write!(text, "<tr><td>{}<td>{lasts}<td>{}", shown(*at), escaped(description));
     }
     text.push_str("</table></html>\n");
     text
@@ -77,21 +77,25 @@ fn diagram(text: &mut String, report: &Report) {
         text,
         "<svg viewBox=\"0 0 {WIDTH} {height}\" role=\"img\" aria-label=\"faults, rate and latency over time\">"
     );
+
+    // Each fault is a labelled bar, with a shaded band across both charts.
     for ((event, end), lane) in faults.iter().zip(lanes) {
         let from = x(event.at);
         let y = lane as f64 * LANE;
-        let what = escaped(&event.text);
+        let title = escaped(&event.text);
         let width = (x(*end) - from).max(2.0);
         let _ = write!(
             text,
-            "<g><title>{what}</title><rect class=\"shade\" x=\"{from:.1}\" y=\"0\" width=\"{width:.1}\" height=\"{height}\"/>\
+            "<g><title>{title}</title><rect class=\"shade\" x=\"{from:.1}\" y=\"0\" width=\"{width:.1}\" height=\"{height}\"/>\
              <rect class=\"fault\" x=\"{from:.1}\" y=\"{y}\" width=\"{width:.1}\" height=\"{}\"/>\
-             <text x=\"{:.1}\" y=\"{}\">{what}</text></g>",
+             <text x=\"{:.1}\" y=\"{}\">{title}</text></g>",
             LANE - 3.0,
             from + 3.0,
             y + 11.0
         );
     }
+
+    // Throughput, as a bar chart.
     let buckets = report.buckets(STRETCHES);
     let per_second = STRETCHES as f64 / length;
     let most = buckets.iter().map(|bucket| bucket.done as f64 * per_second).fold(1.0, f64::max);
@@ -99,15 +103,17 @@ fn diagram(text: &mut String, report: &Report) {
     let bottom = top + CURVE;
     label(text, top, &format!("{most:.0}/s"));
     label(text, bottom, "0/s");
-    for (place, bucket) in buckets.iter().enumerate() {
-        let left = LEFT + place as f64 * step;
-        let tall = bucket.done as f64 * per_second / most * CURVE;
-        let y = bottom - tall;
+    for (index, bucket) in buckets.iter().enumerate() {
+        let left = LEFT + index as f64 * step;
+        let bar_height = bucket.done as f64 * per_second / most * CURVE;
+        let y = bottom - bar_height;
         let _ = write!(
             text,
-            "<rect class=\"rate\" x=\"{left:.1}\" y=\"{y:.1}\" width=\"{step:.2}\" height=\"{tall:.1}\"/>"
+            "<rect class=\"rate\" x=\"{left:.1}\" y=\"{y:.1}\" width=\"{step:.2}\" height=\"{bar_height:.1}\"/>"
         );
     }
+
+    // Latency, on a logarithmic axis. The lines break where there was no response.
     let top = bottom + 25.0;
     let bottom = bottom + 25.0 + CURVE;
     let (least, most) = LATENCIES;
@@ -117,15 +123,15 @@ fn diagram(text: &mut String, report: &Report) {
     }
     for class in ["median", "most"] {
         let _ = write!(text, "<path class=\"{class}\" d=\"");
-        let mut is_down = false;
-        for (place, bucket) in buckets.iter().enumerate() {
+        let mut is_pen_down = false;
+        for (index, bucket) in buckets.iter().enumerate() {
             let latency = if class == "median" { bucket.median } else { bucket.most };
             if bucket.done > 0 {
-                let x = LEFT + (place as f64 + 0.5) * step;
+                let x = LEFT + (index as f64 + 0.5) * step;
                 let y = y(latency.as_micros() as f64);
-                let _ = write!(text, "{}{x:.1} {y:.1}", if is_down { 'L' } else { 'M' });
+                let _ = write!(text, "{}{x:.1} {y:.1}", if is_pen_down { 'L' } else { 'M' });
             }
-            is_down = bucket.done > 0;
+            is_pen_down = bucket.done > 0;
         }
         text.push_str("\"/>");
     }
@@ -134,6 +140,8 @@ fn diagram(text: &mut String, report: &Report) {
         "<text x=\"{LEFT}\" y=\"{}\">latency: median (green) and maximum (orange); above it responses per second; red: faults</text>",
         top - 8.0
     );
+
+    // The time axis.
     for tenth in 0..=10 {
         let at = report.length * tenth / 10;
         let _ = write!(

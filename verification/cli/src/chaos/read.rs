@@ -109,8 +109,8 @@ impl Reader<'_> {
         Err(self.source.error(at, message))
     }
 
-    fn number(&self, value: &Value<i64>, usual: i64, allowed: Range<i64>, name: &str) -> Result<i64, SettingsError> {
-        let Some(value) = value else { return Ok(usual) };
+    fn number(&self, value: &Value<i64>, default: i64, allowed: Range<i64>, name: &str) -> Result<i64, SettingsError> {
+        let Some(value) = value else { return Ok(default) };
         let number = *value.get_ref();
         if allowed.contains(&number) {
             return Ok(number);
@@ -119,16 +119,16 @@ impl Reader<'_> {
         self.wrong(value.span(), message)
     }
 
-    /// In microseconds.
+    /// Parses a duration, and returns it in microseconds.
     fn duration(
         &self,
         value: &Value<String>,
-        usual: Duration,
+        default: Duration,
         allowed: Range<Duration>,
         name: &str,
     ) -> Result<u64, SettingsError> {
         let micros = |duration: Duration| u64::try_from(duration.as_micros()).unwrap_or(FOR_EVER);
-        let Some(value) = value else { return Ok(micros(usual)) };
+        let Some(value) = value else { return Ok(micros(default)) };
         match units::parse(value.get_ref()) {
             Ok(duration) if duration >= allowed.start && duration <= allowed.end => Ok(micros(duration)),
             Ok(_) => {
@@ -140,7 +140,7 @@ impl Reader<'_> {
         }
     }
 
-    /// The reason if it only runs in the simulator.
+    /// If the script runs only in the simulator, returns its reason.
     fn place(&self, raw: &Raw) -> Result<Option<String>, SettingsError> {
         match (raw.place.as_ref().map(|place| place.get_ref().as_str()), &raw.because) {
             (None | Some("both"), None) => Ok(None),

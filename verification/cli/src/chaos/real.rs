@@ -72,63 +72,69 @@ impl Stage<'_> {
         let local = start(plan, &directory).await?;
         let client = Client::connect(local.client_options(None)).await?;
         let history = plan.history.clone().unwrap_or_else(|| directory.path().join("history.jsonl"));
-        let cannot = |error| Failure::usage(format!("{}: {error}", history.display()));
-        let recorder = Recorder::create(&history).map_err(cannot)?;
+        let history_error = |error| Failure::usage(format!("{}: {error}", history.display()));
+        let recorder = Recorder::create(&history).map_err(history_error)?;
         let leaders = Leaders::default();
         for (group, _) in plan.groups() {
             leaders.watch(&client, group);
         }
         let mut director = Director::new(&plan.script, plan.groups(), rng.next_u64());
-        let mut growth = Growth::new(plan.cluster(), client.clone(), leaders.clone());
+        let mut topology = Growth::new(plan.cluster(), client.clone(), leaders.clone());
         if plan.script.verbs().any(Verb::is_growth) {
-            growth.watch();
+            topology.watch();
         }
+
         let shop = if plan.http { Some(Shop::start(Site::of(&local)?, &recorder, &mut rng).await?) } else { None };
         let office = if plan.http { Some(Office::start(Site::of(&local)?, &mut rng).await?) } else { None };
         let backup = plan.script.backup.then(|| Backup::start(&local)).transpose()?;
-        let nodes = Nodes::new(local, client.clone(), leaders.clone(), growth, rng.fork());
+        let nodes = Nodes::new(local, client.clone(), leaders.clone(), topology, rng.fork());
         let play = Play::new(plan.script.workload, plan.settings.accounts());
         let load = Load::start(&plan.script, play, &client, &recorder, &mut rng).await.map_err(Failure::failed)?;
         let progress = Progress::new(Duration::from_micros(plan.script.length));
-        let mut stage = Stage { plan, nodes, leaders, client, load, progress, events: Vec::new() };
-        stage.play(&mut director).await?;
-        let mut verdicts = stage.heal().await?;
+        let mut run = Stage { plan, nodes, leaders, client, load, progress, events: Vec::new() };
+
+        // Inject the faults, heal them, and let the clients finish.
+        run.play(&mut director).await?;
+        let mut verdicts = run.heal().await?;
         if let Some(shop) = shop {
             verdicts.push(shop.close(ENDS).await);
         }
-        let mut sequels = None;
+        let mut post_run = None;
         if let Some(office) = office {
             let (verdict, closed) = office.close(ENDS).await;
             verdicts.push(verdict);
-            sequels = Some(Sequels { closed, groups: stage.nodes.growth.groups(), rng: rng.fork() });
+            post_run = Some(Sequels { closed, groups: run.nodes.growth.groups(), rng: rng.fork() });
         }
-        verdicts.extend(stage.judge().await);
-        verdicts.extend(backup.map(|backup| backup.judge(&stage.nodes.local)));
-        if let Some(sequels) = &mut sequels {
-            stage.progress.tell(stage.now(), "moving all shards, and restoring a backup");
-            verdicts.push(Verdict::of("periods", sequels.move_and_restore(&stage.nodes.local).await));
+
+        // Check the cluster, now that it is idle.
+        verdicts.extend(run.judge().await);
+        verdicts.extend(backup.map(|backup| backup.judge(&run.nodes.local)));
+        if let Some(post_run) = &mut post_run {
+            run.progress.tell(run.now(), "moving all shards, and restoring a backup");
+            verdicts.push(Verdict::of("periods", post_run.move_and_restore(&run.nodes.local).await));
         }
         let has_rot = plan.script.verbs().any(|verb| verb == Verb::Rot);
         if has_rot {
             // During the last checks, a snapshot may have linked a damaged file.
-            stage.await_recovery().await?;
+            run.await_recovery().await?;
         }
         // This comes late, so that it includes exits during the other checks.
-        verdicts.insert(0, stage.judge_processes()?);
+        verdicts.insert(0, run.judge_processes()?);
         if has_rot {
-            verdicts.push(commands::judge_disks(&mut stage.nodes)?);
+            verdicts.push(commands::judge_disks(&mut run.nodes)?);
         }
         // A recovery marks the directories, so after a failure they stay as they are.
-        if let Some(mut sequels) = sequels.filter(|_| verdicts.iter().all(|verdict| verdict.state != State::Bad)) {
-            stage.progress.tell(stage.now(), "recovering from the loss of a majority");
-            stage.nodes.local.stop_all()?;
-            verdicts.push(Verdict::of("periods", sequels.recover(&stage.nodes.local).await));
+        if let Some(mut post_run) = post_run.filter(|_| verdicts.iter().all(|verdict| verdict.state != State::Bad)) {
+            run.progress.tell(run.now(), "recovering from the loss of a majority");
+            run.nodes.local.stop_all()?;
+            verdicts.push(Verdict::of("periods", post_run.recover(&run.nodes.local).await));
         }
-        recorder.flush().map_err(cannot)?;
-        stage.progress.tell(stage.now(), "checking the history");
+
+        recorder.flush().map_err(history_error)?;
+        run.progress.tell(run.now(), "checking the history");
         verdicts.push(judge_history(&history)?);
-        let effects = stage.nodes.effects().await;
-        let mut report = stage.report(verdicts);
+        let effects = run.nodes.effects().await;
+        let mut report = run.report(verdicts);
         report.judge_script(&plan.script, &director.missed(), |effect| effects.contains(&effect));
         if report.state() != State::Good {
             eprintln!("logs and data of the nodes are kept in {}", directory.keep().display());
@@ -213,9 +219,9 @@ impl Stage<'_> {
     /// Checks that no node has exited unexpectedly so far.
     fn judge_processes(&mut self) -> Result<Verdict, Failure> {
         self.tick()?;
-        let flaws = &self.nodes.flaws;
-        let sound = if flaws.is_empty() { Ok("no unexpected exits".to_owned()) } else { Err(flaws.join("; ")) };
-        Ok(Verdict::of("processes", sound))
+        let failures = &self.nodes.flaws;
+        let result = if failures.is_empty() { Ok("no unexpected exits".to_owned()) } else { Err(failures.join("; ")) };
+        Ok(Verdict::of("processes", result))
     }
 
     /// The final checks.
@@ -232,8 +238,8 @@ impl Stage<'_> {
             .seen()
             .transfers
             .iter()
-            .filter(|(_, o)| *o == Some(Outcome::Committed))
-            .map(|(t, _)| *t)
+            .filter(|(_, outcome)| *outcome == Some(Outcome::Committed))
+            .map(|(transfer, _)| *transfer)
             .collect();
         let report = audit::audit(&self.client, opening, committed.into_iter(), HEALS).await;
         let state = match report.verdict {

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::effects::{self, Effect};
 use drachma::cli::exit::Exit;
 
-/// The end of an operation.
+/// How an operation ended.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum End {
     Committed,
@@ -30,7 +30,7 @@ pub(super) struct Sample {
     pub(super) end: End,
 }
 
-/// An event.
+/// An entry in the run's timeline: a fault, or one of its consequences.
 #[derive(Clone, Debug)]
 pub(super) struct Event {
     pub(super) at: Duration,
@@ -56,7 +56,7 @@ pub(super) enum State {
 }
 
 impl Verdict {
-    /// The reason why it passed or failed.
+    /// A pass or a failure, each with its explanation.
     pub(super) fn of(checker: &'static str, found: Result<String, String>) -> Verdict {
         match found {
             Ok(text) => Verdict { checker, state: State::Good, text },
@@ -98,7 +98,7 @@ pub(super) struct Report {
 pub(super) struct Bucket {
     /// Operations with a final response.
     pub(super) done: u64,
-    /// Of their latencies; zero if there are none.
+    /// Their median latency, or zero if there are none.
     pub(super) median: Duration,
     pub(super) most: Duration,
 }
@@ -137,7 +137,7 @@ impl Report {
         times.windows(2).map(|pair| (pair[1] - pair[0], pair[0])).collect()
     }
 
-    /// The longest of them.
+    /// The length and start of the longest gap.
     pub(super) fn longest_gap(&self) -> (Duration, Duration) {
         self.gaps().into_iter().max_by_key(|(gap, _)| *gap).unwrap_or_default()
     }
@@ -207,8 +207,20 @@ impl Report {
         let (gap, since) = self.longest_gap();
         let millis = |duration: Duration| duration.as_millis() as u64;
         let micros = |duration: Duration| duration.as_micros() as u64;
-        let event = |event: &Event| json!({ "at_ms": millis(event.at), "for_ms": event.length.map(millis), "what": event.text });
-        let verdict = |verdict: &Verdict| json!({ "checker": verdict.checker, "verdict": verdict.state.word(), "what": verdict.text });
+        let event = |event: &Event| {
+            json!({
+                "at_ms": millis(event.at),
+                "for_ms": event.length.map(millis),
+                "what": event.text,
+            })
+        };
+        let verdict = |verdict: &Verdict| {
+            json!({
+                "checker": verdict.checker,
+                "verdict": verdict.state.word(),
+                "what": verdict.text,
+            })
+        };
         let seconds = (self.length.as_secs_f64().ceil() as usize).max(1);
         let rate: Vec<u64> = self.buckets(seconds).iter().map(|bucket| bucket.done).collect();
         json!({
@@ -217,7 +229,11 @@ impl Report {
             "length_ms": millis(self.length), "verdict": self.state().word(), "again": self.again(),
             "operations": self.samples.len(), "committed": self.count(End::Committed),
             "rejected": self.count(End::Rejected), "read": self.count(End::Read), "unknown": self.count(End::Unknown),
-            "latency_us": { "p50": micros(self.quantile(500)), "p99": micros(self.quantile(990)), "max": micros(self.quantile(1000)) },
+            "latency_us": {
+                "p50": micros(self.quantile(500)),
+                "p99": micros(self.quantile(990)),
+                "max": micros(self.quantile(1000)),
+            },
             "dips_ms": self.dips().into_iter().map(millis).collect::<Vec<_>>(),
             "longest_gap_ms": millis(gap), "longest_gap_at_ms": millis(since), "per_second": rate,
             "events": self.events.iter().map(event).collect::<Vec<_>>(),

@@ -1,4 +1,5 @@
-//! What follows a run with `--http`: moves, a restore and a recovery, none of which may change a closed period.
+//! The checks after a run with `--http`: shard moves, a restore and a recovery, none of which may change a closed
+//! period.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -25,7 +26,7 @@ group = [{ id = "g1", nodes = ["n1"] }, { id = "g2", nodes = ["n1"] }]
 /// How long one cluster may take for the reports of all periods.
 const REPORTS: Duration = Duration::from_secs(300);
 
-/// The closed periods of a run.
+/// Checks that the closed periods of a run survive operations on the whole cluster.
 pub(super) struct Sequels {
     pub(super) closed: Closed,
     /// The open data groups after the run.
@@ -55,8 +56,9 @@ impl Sequels {
         let has_state = |fact: &GroupFact, node: &NodeId| !fact.witnesses.contains(node);
         let mut survivors: BTreeSet<_> = self.groups.iter().flat_map(|fact| fact.voters.iter().copied()).collect();
         survivors.retain(|node| self.groups.last().is_none_or(|last| !last.voters.contains(node)));
-        survivors
-            .extend(self.groups.iter().filter_map(|fact| fact.voters.iter().copied().find(|it| has_state(fact, it))));
+        survivors.extend(
+            self.groups.iter().filter_map(|fact| fact.voters.iter().copied().find(|voter| has_state(fact, voter))),
+        );
         let salvage = local.data().join("salvage");
         let mut collect = command(local, &["backup", "recover", "collect", "--yes"]);
         for node in survivors {
@@ -69,7 +71,8 @@ impl Sequels {
     }
 
     async fn restore(&mut self, old: &LocalCluster, backup: &Path, after: &str) -> Result<(), String> {
-        let [shape, config, directory] = ["shape.toml", "toml", "data"].map(|it| backup.with_extension(it));
+        let [shape, config, directory] =
+            ["shape.toml", "toml", "data"].map(|extension| backup.with_extension(extension));
         std::fs::write(&shape, SHAPE).map_err(|error| format!("{}: {error}", shape.display()))?;
         run(command_with(old, &shape, &["backup", "restore"]).arg(backup).arg("--prepare").arg(&config))?;
         let new = start(&config, &directory).await.map_err(|failure| format!("no cluster for {after}: {failure}"))?;
@@ -82,7 +85,7 @@ impl Sequels {
         let compared = tokio::time::timeout(REPORTS, self.closed.are_final_at(site, self.rng.fork())).await;
         compared
             .unwrap_or_else(|_| Err("a report has no answer".to_owned()))
-            .map_err(|it| format!("after {after}, {it}"))
+            .map_err(|problem| format!("after {after}, {problem}"))
     }
 }
 

@@ -1,9 +1,10 @@
 //! The HTTP clients of `chaos run --http`: a shop whose services race each other, through random nodes.
 //!
-//! They send several bodies under one key, refund one payment several times at once, cancel payments that are under way, capture and
-//! release one hold at once, and send many payments of several legs together. Most names say their home. All requests that post go
-//! into the run's history, whose checker compares them with the balances that were read. [`Books`] checks what a history cannot show:
-//! one outcome per key, equal replays, capped refunds, and one end for each hold.
+//! They send several bodies under one key, refund one payment several times at once, cancel payments that are under
+//! way, capture and release one hold at once, and send many payments of several legs together. Most names say their
+//! home. All requests that post go into the run's history, whose checker compares them with the balances that were
+//! read. [`Books`] checks what a history cannot show: one outcome per key, equal replays, capped refunds, and one end
+//! for each hold.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -49,14 +50,21 @@ fn related(key: &str, suffix: &str) -> String {
 
 /// The member `transfers` of a request.
 fn transfers(legs: &[Leg]) -> Vec<Value> {
-    let transfer = |&(from, to, cents): &Leg| json!({ "ledger": LEDGER, "from": account(from), "to": account(to), "amount": amount(cents) });
+    let transfer = |&(from, to, cents): &Leg| {
+        json!({
+            "ledger": LEDGER,
+            "from": account(from),
+            "to": account(to),
+            "amount": amount(cents),
+        })
+    };
     legs.iter().map(transfer).collect()
 }
 
 /// Repeats a request through random nodes until it has a final answer.
 ///
 /// # Errors
-/// If that has none of these statuses.
+/// If the status of the final response is not among `finals`.
 pub(super) async fn insist(
     site: &Site,
     rng: &mut Rng,
@@ -102,15 +110,21 @@ impl Books {
         self.answers.get(key).into_iter().flatten().any(|(_, response)| response.body.contains("exceeds_reversible"))
     }
 
-    /// The numbers of keys that several bodies raced for, and of payments whose refunds were capped.
+    /// Checks all responses. Returns the number of keys that several bodies raced for, and of payments whose refunds
+    /// were capped.
     fn judge(&self) -> Result<(usize, usize), String> {
         if let Some(response) = self.unexpected.first() {
             return Err(response.clone());
         }
+
+        // Under each key one body wins and always gets the same response. All other bodies get 422.
         let mut races = 0;
         for (key, answers) in &self.answers {
             let (lost, won): (Vec<_>, Vec<_>) = answers.iter().partition(|(_, response)| response.status == 422);
-            if won.is_empty() || won.iter().any(|it| *it != won[0]) || lost.iter().any(|(body, _)| *body == won[0].0) {
+            if won.is_empty()
+                || won.iter().any(|winner| *winner != won[0])
+                || lost.iter().any(|(body, _)| *body == won[0].0)
+            {
                 return Err(format!("the answers under the key {key} disagree: {answers:?}"));
             }
             if self.cancels.get(key).is_some_and(|never| *never == self.has_committed(key)) {
@@ -118,10 +132,12 @@ impl Books {
             }
             races += usize::from(!lost.is_empty());
         }
+
         let ends = |hold: &str| ENDS.iter().filter(|end| self.has_committed(&related(hold, end))).count();
         if let Some(hold) = self.holds.iter().find(|hold| ends(hold) != 1) {
             return Err(format!("{} of the capture and the release of {hold} have committed", ends(hold)));
         }
+
         let mut capped = 0;
         for (key, (paid, refunds)) in &self.refunds {
             let refunded: u64 = refunds.iter().filter(|(key, _)| self.has_committed(key)).map(|(_, cents)| cents).sum();
@@ -130,7 +146,7 @@ impl Books {
             }
             // Refunds only add up, so one that exceeded the rest then does so now.
             if let Some((refund, _)) =
-                refunds.iter().find(|(it, cents)| refunded + cents <= *paid && self.has_exceeded(it))
+                refunds.iter().find(|(refund_key, cents)| refunded + cents <= *paid && self.has_exceeded(refund_key))
             {
                 return Err(format!(
                     "{refund} was rejected as too much, but only {refunded} of {paid} cents were refunded"
@@ -175,9 +191,9 @@ impl Shop {
     }
 
     /// Lets every request get its final answer, reads the last balances, and checks the answers.
-    pub(super) async fn close(mut self, patience: Duration) -> Verdict {
+    pub(super) async fn close(mut self, time_limit: Duration) -> Verdict {
         self.reader.shared.stop.store(true, Ordering::Relaxed);
-        let ended = timeout(patience, async {
+        let ended = timeout(time_limit, async {
             while let Some(ended) = self.clients.join_next().await {
                 if let Err(error) = ended {
                     self.reader.books().unexpected.push(format!("a client failed: {error}"));
@@ -190,22 +206,22 @@ impl Shop {
         if ended.await.is_err() {
             return Verdict::of("http", Err(format!("{} got no final answer", count(self.clients.len(), "client"))));
         }
-        let books = self.reader.books();
-        match books.judge() {
+        let observations = self.reader.books();
+        match observations.judge() {
             Ok((races, capped)) => Verdict {
                 checker: "http",
                 state: if races > 0 && capped > 0 { State::Good } else { State::Undecided },
                 text: format!(
                     "{} keys have one outcome each, with {} of bodies and {}; {} of refunds \
                      capped; {} ended once",
-                    books.answers.len(),
+                    observations.answers.len(),
                     count(races, "race"),
-                    count(books.cancels.len(), "cancel"),
+                    count(observations.cancels.len(), "cancel"),
                     count(capped, "race"),
-                    count(books.holds.len(), "hold")
+                    count(observations.holds.len(), "hold")
                 ),
             },
-            Err(flaw) => Verdict::of("http", Err(flaw)),
+            Err(violation) => Verdict::of("http", Err(violation)),
         }
     }
 }
@@ -277,7 +293,7 @@ impl Service {
     /// Posts until it has one of these statuses, or an unexpected one.
     async fn insist(&mut self, path: &str, key: Option<&str>, body: &str, finals: &[u16]) -> Option<Response> {
         let response = insist(&self.shared.site, &mut self.rng, ("POST", path), key, body, finals).await;
-        response.map_err(|flaw| self.books().unexpected.push(flaw)).ok()
+        response.map_err(|problem| self.books().unexpected.push(problem)).ok()
     }
 
     /// Sends a request that posts `legs`, which may be none. Returns whether it has committed.

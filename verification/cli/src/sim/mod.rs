@@ -64,7 +64,12 @@ pub(crate) struct SimArgs {
     #[arg(long, value_name = "DURATION", default_value = "20s", value_parser = units::parse)]
     pub shrink_for: Duration,
     /// Instead measure the downtime of a group that loses its leader, this many times
-    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..), conflicts_with_all = ["seed", "seeds", "with", "trace"])]
+    #[arg(
+        long,
+        value_name = "COUNT",
+        value_parser = clap::value_parser!(u64).range(1..),
+        conflicts_with_all = ["seed", "seeds", "with", "trace"]
+    )]
     pub failovers: Option<u64>,
     /// Instead count the messages of idle clusters with this many groups, and of a shard's move, such as `3,30,100`
     #[arg(
@@ -75,8 +80,8 @@ pub(crate) struct SimArgs {
         conflicts_with_all = ["seed", "seeds", "with", "trace", "failovers"]
     )]
     pub scale: Vec<u16>,
-    /// Check that planted bugs are found, these or all, one at a time; with `--seed` and one name, run that seed as its hunt
-    /// does, unless `--with` replaces the hunt's options. Needs a debug build, or one with the feature `planted`
+    /// Check that planted bugs are found, these or all, one at a time; with `--seed` and one name, run that seed as its
+    /// hunt does, unless `--with` replaces the hunt's options. Needs a debug build, or one with the feature `planted`
     #[arg(long, value_name = "NAME", num_args = 0..)]
     pub planted: Option<Vec<String>>,
 }

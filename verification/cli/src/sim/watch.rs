@@ -63,9 +63,9 @@ impl Watch {
         Watch { bar, count, began: Instant::now() }
     }
 
-    /// Runs `say`, which prints something, without the progress line.
-    pub(super) fn aside<T>(&self, say: impl FnOnce() -> T) -> T {
-        self.bar.suspend(say)
+    /// Hides the progress line while `print` runs.
+    pub(super) fn aside<T>(&self, print: impl FnOnce() -> T) -> T {
+        self.bar.suspend(print)
     }
 
     /// Runs `work` while another thread updates the progress line.

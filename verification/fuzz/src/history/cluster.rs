@@ -60,7 +60,7 @@ pub(super) fn empty(genesis: &Genesis) -> Ledger {
 }
 
 impl Cluster {
-    pub(super) fn found(map: &ShardMap, level: u8, ancestors: Vec<(ClusterId, Timestamp)>) -> Cluster {
+    pub(super) fn found(map: &ShardMap, format_version: u8, ancestors: Vec<(ClusterId, Timestamp)>) -> Cluster {
         let ids: Vec<_> = (1..).map(GroupId).take_while(|group| map.owners.contains(group)).collect();
         let group = |group: &GroupId| {
             let map = map.clone();
@@ -72,14 +72,14 @@ impl Cluster {
         let groups = ids.iter().map(group).collect();
         let order = Vec::new();
         let due = Vec::new();
-        let mut cluster = Cluster { map: map.clone(), groups, order, level, date: FOUNDED, due };
+        let mut cluster = Cluster { map: map.clone(), groups, order, level: format_version, date: FOUNDED, due };
         let start = LeaderStart { ballot: BALLOT, members: Some(voters()), capacity: Capacity::default() };
         cluster.everywhere(&Content::LeaderStart(start));
         cluster
     }
 
     pub(super) fn ids(&self) -> Vec<GroupId> {
-        self.groups.iter().map(|it| it.genesis.group).collect()
+        self.groups.iter().map(|group| group.genesis.group).collect()
     }
 
     pub(super) fn group(&self, group: GroupId) -> &Group {

@@ -1,4 +1,4 @@
-//! No committed row stops a reader.
+//! Checks that every reader of the history can handle every row that a ledger commits.
 
 mod cluster;
 mod readers;
@@ -29,10 +29,10 @@ fn map_of(groups: u16) -> ShardMap {
     ShardMap::new(Layout::Hash(HashLayout { shards: SHARDS, locality_bits: 0 }), owners)
 }
 
-/// A [hostile client](hostile) writes a history into the ledgers of up to three groups, at either format level. Whatever they accept,
-/// the real readers cope: the change stream and statements have every posting, the backup is verified and restored into other
-/// groups, and a recovery from any loss gives such a backup, too. The ledger rejects no honest payment for its ids, and below the
-/// test level it accepts no [excess](hostile::excess).
+/// A [hostile client](hostile) writes a history into the ledgers of up to three groups, at either format version. The
+/// real readers must handle whatever the ledgers accept: the change stream and statements have every posting, the
+/// backup verifies and restores into other groups, and a recovery from any loss gives such a backup, too. The ledger
+/// rejects no honest payment for its ids, and below the test format version it accepts no [excess](hostile::excess).
 pub fn history(data: &[u8]) -> Checked {
     let mut draw = Draw::new(data);
     let map = map_of(draw.pick(&[2, 3, 1]));
@@ -45,7 +45,7 @@ pub fn history(data: &[u8]) -> Checked {
 
     let backup = Backup::take(&mut cluster);
     backup.restore(&other);
-    let all: Vec<_> = cluster.groups.iter().map(|it| Remains::Majority(it.log.len())).collect();
+    let all: Vec<_> = cluster.groups.iter().map(|group| Remains::Majority(group.log.len())).collect();
     let recovered = backup.recover(&cluster, &all);
     assert_eq!(readers::sorted(recovered.rows()), readers::sorted(backup.rows()), "without a loss, nothing changes");
     for loss in 0..LOSSES {
@@ -62,7 +62,7 @@ fn play(cluster: &mut Cluster, hostile: &mut Hostile<'_>, turns: usize) {
     let mut requests = VecDeque::from([hostile.opening()]);
     for _ in 0..turns {
         requests.extend(hostile.draw());
-        // The others come between a request and its sequel.
+        // Other requests come between a request and its follow-ups.
         for _ in 0..requests.len() {
             let Some(request) = requests.pop_front() else { break };
             let operations = send(cluster, request, hostile.below(2) == 0);
@@ -79,7 +79,9 @@ fn play(cluster: &mut Cluster, hostile: &mut Hostile<'_>, turns: usize) {
 fn send(cluster: &mut Cluster, request: Request, forgets: bool) -> Vec<Operation> {
     let is_honest = matches!(request, Request::Honest(_));
     let (operations, action) = match request {
-        Request::Honest(it) | Request::Transaction(it) => (it.operations.clone(), Action::from(it)),
+        Request::Honest(transaction) | Request::Transaction(transaction) => {
+            (transaction.operations.clone(), Action::from(transaction))
+        }
         Request::Transfer(transfer) => (vec![Operation::Transfer(transfer)], transfer.into()),
         Request::Cancel(txn) => {
             cluster.cancel(txn);
@@ -102,7 +104,7 @@ fn lose(cluster: &Cluster, hostile: &mut Hostile<'_>) -> Vec<Remains> {
     let past = &cluster.order[..part(cluster.order.len())];
     let spared = part(cluster.groups.len()) - 1;
     let remains = (0..cluster.groups.len()).map(|group| {
-        let length = past.iter().filter(|it| **it == group).count().max(1);
+        let length = past.iter().filter(|other| **other == group).count().max(1);
         match part(8) {
             1..=4 if group == spared => Remains::Majority(length),
             1 => Remains::Nothing,

@@ -28,7 +28,7 @@ use drachma_workload::hostile;
 use super::cluster::{BALLOT, Cluster, Group, empty, voters};
 
 const CLUSTER: ClusterId = ClusterId(1);
-/// Windows, and pages of the stream and of statements, are so small that twins meet their borders.
+/// Windows and pages are small, so that rows with the same id fall on both sides of a boundary.
 const WINDOW_BYTES: usize = 8 << 10;
 const PAGE_ROWS: u32 = 7;
 
@@ -68,7 +68,7 @@ fn stream(cluster: &mut Cluster, cut: Option<Timestamp>) -> Vec<Part> {
     let mut answer = |(group, question): (GroupId, Question)| {
         let call = match question {
             Question::Replica(call) => call,
-            // The reader only waits for this answer, and then asks for the marks.
+            // The reader only waits for this answer, and then asks for the watermarks.
             Question::Leader(CutQuestion::Reach(wanted)) => {
                 cluster.run(group, Command::Advance(Timestamp(wanted.timestamp.0 - 1)));
                 ChangesCall::Mark(Nothing {})
@@ -104,7 +104,7 @@ fn statement(ledger: &Ledger, account: &Account, dated: Dated) -> Vec<Entry> {
         let QueryState::Ready(mut found) = ledger.peek(&[Operation::List(list.clone())], &Grant::UNRESTRICTED) else {
             panic!("{list:?} has no answer")
         };
-        let Some(Reply::Listed(page)) = found.pop().map(|it| it.reply) else { panic!("{list:?} has no page") };
+        let Some(Reply::Listed(page)) = found.pop().map(|answer| answer.reply) else { panic!("{list:?} has no page") };
         let ListedRows::Entries(rows) = page.rows else { panic!("{list:?} has other rows") };
         entries.extend(rows);
         list.from = page.next;
@@ -117,13 +117,13 @@ fn statement(ledger: &Ledger, account: &Account, dated: Dated) -> Vec<Entry> {
 /// JSON documents promise RFC 3339 for every date.
 fn assert_printable(row: &Change) {
     let expiry = match &row.what {
-        Changed::Transition(it) => match **it {
+        Changed::Transition(transition) => match **transition {
             Transition::Hold(hold) => hold.expires_at,
             _ => None,
         },
         _ => None,
     };
-    for Date(micros) in expiry.into_iter().chain(row.what.sided().map(|(it, _)| it.effective_at)) {
+    for Date(micros) in expiry.into_iter().chain(row.what.sided().map(|(transfer, _)| transfer.effective_at)) {
         let text = date::show(micros);
         let shape = text.replace(|letter: char| letter.is_ascii_digit(), "0");
         assert_eq!(shape, "0000-00-00T00:00:00.000000Z", "a date is printed as {text}");
@@ -196,7 +196,9 @@ impl Backup {
         let initial_balance = genesis.initial_balance;
         let origin = StreamOrigin { layout, accounts, initial_balance, ancestors: Vec::new() };
         let backup = Backup::verified(origin, stream(cluster, None));
-        backup.rows().for_each(assert_printable);
+        for row in backup.rows() {
+            assert_printable(row);
+        }
         backup.assert_books(cluster);
         backup
     }
@@ -210,8 +212,8 @@ impl Backup {
     fn postings(&self) -> BTreeMap<(TxnId, Vec<u8>), (Transfer, usize)> {
         let mut postings = BTreeMap::new();
         for row in self.rows() {
-            let Changed::Posted(it) = row.what else { continue };
-            postings.entry((row.txn, to_vec(&it.transfer))).or_insert((it.transfer, 0)).1 += 1;
+            let Changed::Posted(posting) = row.what else { continue };
+            postings.entry((row.txn, to_vec(&posting.transfer))).or_insert((posting.transfer, 0)).1 += 1;
         }
         postings
     }
@@ -235,19 +237,21 @@ impl Backup {
         let postings = self.postings();
         for Group { ledger, .. } in &cluster.groups {
             let call = AccountsCall { from: 0, limit: 1000, changed: false, reserved: false };
-            for account in ledger.view().accounts_page(&call).accounts.iter().filter(|it| it.ledger == hostile::LEDGER)
+            for account in
+                ledger.view().accounts_page(&call).accounts.iter().filter(|account| account.ledger == hostile::LEDGER)
             {
-                let totals = |it: &Account| (it.debits_posted, it.credits_posted);
+                let totals = |account: &Account| (account.debits_posted, account.credits_posted);
                 assert_eq!(
                     books.account(account.id).map(totals),
                     Some(totals(account)),
                     "the rows lead to {account:?}"
                 );
-                let own = postings.values().filter(|(it, _)| [it.debit, it.credit].contains(&account.id));
+                let own =
+                    postings.values().filter(|(transfer, _)| [transfer.debit, transfer.credit].contains(&account.id));
                 let count: usize = own.map(|(_, count)| count).sum();
                 for dated in [Dated::Posted, Dated::Effective].into_iter().filter(|_| count > 0) {
                     let entries = statement(ledger, account, dated);
-                    let last = entries.last().map(|it| (it.debits_posted, it.credits_posted));
+                    let last = entries.last().map(|entry| (entry.debits_posted, entry.credits_posted));
                     assert_eq!((entries.len(), last), (count, Some(totals(account))), "the statement of {account:?}");
                 }
             }
@@ -276,10 +280,11 @@ impl Backup {
         self.assert_books(&cluster);
     }
 
-    /// Recovers the cluster of which this is the whole backup. The result invents no posting, has each transaction whole or
-    /// not at all, and lists those that it leaves out.
+    /// Recovers the cluster of which this is the whole backup. The result invents no posting, has each transaction
+    /// whole or not at all, and lists those that it leaves out.
     pub(super) fn recover(&self, cluster: &Cluster, remains: &[Remains]) -> Backup {
-        let disks = cluster.groups.iter().zip(remains).flat_map(|(group, it)| collect(group, &self.origin, *it));
+        let disks =
+            cluster.groups.iter().zip(remains).flat_map(|(group, remaining)| collect(group, &self.origin, *remaining));
         let (salvages, blocks): (Vec<_>, Vec<_>) = disks.unzip();
         let merge = Merge::new(&salvages, &[]).expect("a replica has survived");
         let origin = merge.origin();
@@ -311,6 +316,6 @@ impl Backup {
 }
 
 fn rows(part: &Part) -> impl Iterator<Item = &Change> {
-    let rows = if let Part::Changes(stretch) = part { &stretch.rows[..] } else { &[] };
+    let rows = if let Part::Changes(batch) = part { &batch.rows[..] } else { &[] };
     rows.iter().filter(|row| !matches!(row.what, Changed::Key(_)))
 }

@@ -62,8 +62,8 @@ fn files(directory: &Path) -> io::Result<Vec<Used>> {
 
 fn draw(directory: &Path, rng: &mut Rng, fits: impl Fn(&Used) -> bool) -> io::Result<Option<Used>> {
     let mut files: Vec<Used> = files(directory)?.into_iter().filter(fits).collect();
-    let place = if files.is_empty() { None } else { Some(rng.below(files.len() as u64) as usize) };
-    Ok(place.map(|place| files.swap_remove(place)))
+    let index = if files.is_empty() { None } else { Some(rng.below(files.len() as u64) as usize) };
+    Ok(index.map(|index| files.swap_remove(index)))
 }
 
 /// Flips a bit; returns where, if there is any data.

@@ -22,12 +22,12 @@ impl Nodes {
     /// If a system call fails.
     pub(in crate::chaos) fn tick(&mut self) -> Result<(), Failure> {
         let now = Instant::now();
-        while let Some(place) = self.later.iter().position(|(at, ..)| *at <= now) {
-            let (_, life, later) = self.later.swap_remove(place);
-            if later.node().is_some_and(|node| self.life(node) != life) {
+        while let Some(index) = self.later.iter().position(|(at, ..)| *at <= now) {
+            let (_, incarnation, action) = self.later.swap_remove(index);
+            if action.node().is_some_and(|node| self.life(node) != incarnation) {
                 continue; // It was for a process that has ended.
             }
-            match later {
+            match action {
                 Later::Start(node) => self.start(node)?,
                 Later::Resume(node) => self.resume(node)?,
                 Later::Hasten(node) => self.hasten(node)?,
@@ -67,8 +67,8 @@ impl Nodes {
         }
     }
 
-    /// Nodes that have ended without being killed from here: because of a trap, a full disk, or damage to their disk.
-    /// Any other end is an error.
+    /// Handles nodes that exited by themselves. A trap, a full disk or a damaged disk explains an exit; any other exit
+    /// fails the run.
     fn look_at_ends(&mut self) -> Result<(), Failure> {
         for node in self.all() {
             if self.down.contains(&node) || self.local.is_running(node) {
@@ -78,7 +78,8 @@ impl Nodes {
             let code = status.and_then(|s| s.code());
             let signal = status.and_then(|s| s.signal());
             let trap = self.armed.get(&node).copied().filter(|set| !set.trap.pause);
-            // A full disk is a limit on the size of files. A node that is still starting does not yet handle the signal for that.
+            // A full disk is a limit on the size of files. A node that is still starting does not yet handle the signal
+            // for that.
             let is_full = code == Some(EXIT_DISK) || signal == Some(Signal::XFSZ.as_raw());
             let refuses = self.starting.contains(&node) && code == Some(Exit::Usage.status().into());
             match (self.ending.get(&node).copied(), trap) {
@@ -93,8 +94,8 @@ impl Nodes {
                     self.sprung(set);
                 }
                 _ if refuses && self.hurt.contains(&node) => {
-                    let said = self.local.last_words(node);
-                    self.notes.push(format!("{node} refuses its damaged disk and gets an empty one: {said}"));
+                    let message = self.local.last_words(node);
+                    self.notes.push(format!("{node} refuses its damaged disk and gets an empty one: {message}"));
                     self.is_down(node, FOR_EVER);
                     self.renew(node)?;
                     self.start(node)?;
@@ -116,14 +117,14 @@ impl Nodes {
             self.starting.remove(&node);
             if self.hurt.contains(&node) {
                 let groups = self.growth.groups_of(node);
-                let life = self.life(node);
+                let incarnation = self.life(node);
                 let healed = disks::heal(self.client.clone(), node, groups);
-                self.admissions.spawn(async move { (healed.await, life) });
+                self.admissions.spawn(async move { (healed.await, incarnation) });
             }
         }
-        while let Some(Ok((node, life))) = self.admissions.try_join_next() {
+        while let Some(Ok((node, incarnation))) = self.admissions.try_join_next() {
             // If it has gone down again meanwhile, it must be repaired again.
-            if self.life(node) == life && self.hurt.remove(&node) {
+            if self.life(node) == incarnation && self.hurt.remove(&node) {
                 self.notes.push(format!("{node} has recovered its data"));
             }
         }

@@ -79,9 +79,9 @@ pub(super) struct Nodes {
     pub(super) growth: Growth,
     client: Client,
     leaders: Leaders,
-    /// Time, life of the process if it concerns one, and action.
+    /// Each action with its due time and, if it concerns a process, that process's incarnation.
     later: Vec<(Instant, u64, Later)>,
-    /// The number of ends and starts of each process.
+    /// Counts each node's exits and starts, so that an action meant for an earlier process is dropped.
     lives: BTreeMap<NodeId, u64>,
     rules: Vec<Rule>,
     last_rule: u64,
@@ -97,7 +97,7 @@ pub(super) struct Nodes {
     paused: BTreeSet<NodeId>,
     /// Nodes with a full disk, and how long each will be down after it has ended because of that.
     ending: BTreeMap<NodeId, u64>,
-    /// The slowdown factor; and the phase of the pauses.
+    /// The slowdown factor of each slow node, which runs for one tick in that many.
     slow: BTreeMap<NodeId, u64>,
     beat: u64,
     /// Nodes whose disk was damaged and is not repaired yet.
@@ -110,17 +110,17 @@ pub(super) struct Nodes {
     rng: Rng,
     /// Events that are not in the script.
     pub(super) notes: Vec<String>,
-    /// Errors.
+    /// Descriptions of unexpected exits, which fail the run.
     pub(super) flaws: Vec<String>,
 }
 
 impl Nodes {
     /// Running nodes without faults.
-    pub(super) fn new(local: LocalCluster, client: Client, leaders: Leaders, growth: Growth, rng: Rng) -> Nodes {
-        let obedience = Obedience::new(client.clone());
+    pub(super) fn new(local: LocalCluster, client: Client, leaders: Leaders, topology: Growth, rng: Rng) -> Nodes {
+        let delivery = Obedience::new(client.clone());
         Nodes {
             local,
-            growth,
+            growth: topology,
             client,
             leaders,
             later: Vec::new(),
@@ -131,7 +131,7 @@ impl Nodes {
             armed: BTreeMap::new(),
             effects: BTreeSet::new(),
             orders: JoinSet::new(),
-            obedience,
+            obedience: delivery,
             down: BTreeSet::new(),
             paused: BTreeSet::new(),
             ending: BTreeMap::new(),
@@ -177,7 +177,7 @@ impl Nodes {
     pub(super) fn befall(&mut self, act: Act) -> Result<(), Failure> {
         match act {
             Act::Cut(links, length) => self.rule(links, What::Cut, length),
-            Act::Weather(links, weather, length) => self.rule(links, What::Weather(weather), length),
+            Act::Weather(links, faults, length) => self.rule(links, What::Weather(faults), length),
             Act::Clog(clogs) => {
                 let mut by_length: BTreeMap<u64, BTreeSet<Link>> = BTreeMap::new();
                 for (link, length) in clogs {
@@ -228,16 +228,16 @@ impl Nodes {
         self.lives.get(&node).copied().unwrap_or(0)
     }
 
-    fn after(&mut self, length: u64, later: Later) {
-        if length < FOR_EVER {
-            let life = later.node().map_or(0, |node| self.life(node));
-            self.later.push((Instant::now() + Duration::from_micros(length), life, later));
+    fn after(&mut self, delay: u64, action: Later) {
+        if delay < FOR_EVER {
+            let incarnation = action.node().map_or(0, |node| self.life(node));
+            self.later.push((Instant::now() + Duration::from_micros(delay), incarnation, action));
         }
     }
 
-    fn rule(&mut self, links: BTreeSet<Link>, what: What, length: u64) {
+    fn rule(&mut self, links: BTreeSet<Link>, fault: What, length: u64) {
         self.last_rule += 1;
-        self.rules.push(Rule { number: self.last_rule, links, what });
+        self.rules.push(Rule { number: self.last_rule, links, what: fault });
         self.after(length, Later::Mend(self.last_rule));
     }
 
@@ -374,7 +374,8 @@ impl Nodes {
     /// Flips a bit in a file of a running node.
     fn flip(&mut self, node: NodeId) {
         let groups = self.growth.groups().into_iter().filter(|fact| fact.voters.contains(&node));
-        let peers: Vec<_> = groups.map(|fact| fact.voters.into_iter().filter(|it| *it != node).collect()).collect();
+        let peers: Vec<_> =
+            groups.map(|fact| fact.voters.into_iter().filter(|voter| *voter != node).collect()).collect();
         let directory = data::directory(self.local.data(), node);
         self.notes.push(match self.rot.flip(node, &directory, &peers, &mut self.rng) {
             Some(done) => {
@@ -424,7 +425,7 @@ impl Nodes {
             && all.into_iter().all(|node| self.obedience.is_calm(node))
     }
 
-    /// The reason why that is not so.
+    /// Describes why the cluster is not healthy.
     pub(super) fn complaint(&mut self) -> String {
         let changes = self.growth.open();
         format!(

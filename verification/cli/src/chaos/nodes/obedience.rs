@@ -56,8 +56,8 @@ impl Obedience {
         let number = self.last;
         self.asked.spawn(async move {
             let answer = client.operator(node, GroupId::NONE, OperatorCall::Faults(call.clone()), OBEYS).await;
-            let obeys = matches!(answer, Ok(OperatorAnswer::Faults(done)) if done.allowed);
-            (node, number, obeys.then_some(call))
+            let is_confirmed = matches!(answer, Ok(OperatorAnswer::Faults(done)) if done.allowed);
+            (node, number, is_confirmed.then_some(call))
         });
     }
 
@@ -79,6 +79,6 @@ impl Obedience {
 
     /// Whether a node is known to have no faults.
     pub(super) fn is_calm(&self, node: NodeId) -> bool {
-        self.does.get(&node).is_none_or(|does| *does == Some(FaultsCall::default()))
+        self.does.get(&node).is_none_or(|confirmed| *confirmed == Some(FaultsCall::default()))
     }
 }

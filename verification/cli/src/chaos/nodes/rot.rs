@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::rng::Rng;
 
-/// The parts of a data directory that have data. One is drawn first, or nearly all flips would hit the many files of the history.
+/// The subdirectories that hold data; "" is the top level. One is drawn before the file, or nearly all flips would hit
+/// the many history files.
 const PARTS: [&str; 9] = ["segments", "segments", "history", "history", "snapshots", "twins", "promises", "", ""];
 /// The files at its top that have data.
 const AT_TOP: [&str; 3] = ["identity", "map", "summary"];
@@ -17,14 +18,15 @@ const REPLICATED: [&str; 2] = ["segments", "history"];
 const BLOCK: usize = 4096;
 /// How many files are drawn until one may be hit.
 const TRIES: usize = 20;
-/// The percentage of the requested flips that must happen. A node nearly always has a file that may be hit, unless repairs lag.
+/// The percentage of the requested flips that must happen. A node nearly always has a file that may be hit, unless
+/// repairs lag.
 const MIN_PERCENT: usize = 80;
 
 struct Flip {
     node: NodeId,
     part: &'static str,
     path: PathBuf,
-    /// It stays open, to follow the file through its names.
+    /// Kept open, so that the flip can be followed when the file is renamed or linked.
     file: File,
     offset: u64,
     /// The bytes by which the flip is recognised. They end with the one at `offset`.
@@ -32,9 +34,9 @@ struct Flip {
 }
 
 impl Flip {
-    /// The number of the file's names.
+    /// The number of hard links to the file.
     fn names(&self) -> u64 {
-        self.file.metadata().map_or(0, |it| it.nlink())
+        self.file.metadata().map_or(0, |metadata| metadata.nlink())
     }
 
     /// Whether the file is still in use, with the flipped bit.
@@ -58,8 +60,8 @@ pub(in crate::chaos) struct Rot {
 }
 
 impl Rot {
-    /// Flips a random bit of a node's data, and says where; `None` if it finds none whose unit keeps a good copy. `groups` has the
-    /// other replicas of each of the node's groups.
+    /// Flips a random bit of a node's data, and says where; `None` if it finds none whose unit keeps a good copy.
+    /// `groups` has the other replicas of each of the node's groups.
     pub(super) fn flip(
         &mut self,
         node: NodeId,
@@ -81,19 +83,21 @@ impl Rot {
             let at = *data.get(rng.below(data.len().max(1) as u64) as usize)?;
             bytes[at] ^= 1 << rng.below(8);
             file.write_all_at(&bytes[at..=at], at as u64).ok()?;
-            // A repair in place may write the flipped value, as when a promise's counter goes from 2 to 3. The checksum at the start
-            // of the block then differs. Only replicated files have several flips at once, which must not hide each other.
+            // A repair in place may write the flipped value, as when a promise's counter goes from 2 to 3. The checksum
+            // at the start of the block then differs. Only replicated files have several flips at once, which must not
+            // hide each other.
             let start = if REPLICATED.contains(&part) { at } else { at - at % BLOCK };
             Some(Flip { node, part, path, file, offset: at as u64, sign: bytes[start..=at].to_vec() })
         })?;
-        let said =
+        let description =
             format!("flipped a bit of byte {} of {}", flip.offset, flip.path.strip_prefix(directory).ok()?.display());
         self.open.push(flip);
         self.count += 1;
-        Some(said)
+        Some(description)
     }
 
-    /// It does not decode files, so it takes all of a node's log for one unit, and all of its history. Twins have the same name.
+    /// Whether a good copy survives a flip in this file. Files are not decoded, so a node's whole log counts as one
+    /// unit, and so does its history. A file and its mirror have the same name.
     fn keeps_a_copy(&self, node: NodeId, (part, path): (&str, &Path), groups: &[Vec<NodeId>]) -> bool {
         if !REPLICATED.contains(&part) {
             return !self.open.iter().any(|flip| flip.node == node && flip.path.file_name() == path.file_name());
@@ -112,7 +116,8 @@ impl Rot {
         Ok(count)
     }
 
-    /// The files that still have a flipped bit. A history file that no snapshot links ends with its process, and is not scrubbed.
+    /// The files that still have a flipped bit. A history file that no snapshot links ends with its process, and is not
+    /// scrubbed.
     pub(in crate::chaos) fn unrepaired(&self) -> Vec<String> {
         let is_unlinked = |flip: &Flip| flip.part == "history" && flip.names() == 1 && flip.path.exists();
         let open = self.open.iter().filter(|flip| flip.is_open() && !is_unlinked(flip));
@@ -124,7 +129,7 @@ fn draw_file(directory: &Path, part: &str, rng: &mut Rng) -> Option<PathBuf> {
     let entries = fs::read_dir(directory.join(part)).ok()?.flatten().map(|entry| entry.path());
     let mut files: Vec<_> = entries.filter(|path| path.is_file()).into_iter().collect();
     files.retain(|path| !part.is_empty() || AT_TOP.iter().any(|name| path.ends_with(name)));
-    // A snapshot gets its name later, and then could be hit in both twins.
+    // An unfinished snapshot is renamed later, so both it and its mirror could end up damaged.
     files.retain(|path| !path.to_string_lossy().ends_with("unfinished"));
     files.sort();
     files.get(rng.below(files.len().max(1) as u64) as usize).cloned()

@@ -48,21 +48,21 @@ pub(super) fn call(rules: &[Rule], node: NodeId) -> FaultsCall {
     call
 }
 
-fn add(links: &mut Vec<LinkFaults>, to: NodeId, what: What) {
-    let place = links.iter().position(|link| link.to == to).unwrap_or_else(|| {
+fn add(links: &mut Vec<LinkFaults>, to: NodeId, fault: What) {
+    let index = links.iter().position(|link| link.to == to).unwrap_or_else(|| {
         links.push(LinkFaults { to, ..LinkFaults::default() });
         links.len() - 1
     });
-    let link = &mut links[place];
-    match what {
+    let link = &mut links[index];
+    match fault {
         What::Cut => link.cut = true,
         What::Held => link.held = true,
-        What::Weather(weather) => {
-            link.delay = Span(link.delay.0.max(weather.delay));
-            link.lost = link.lost.max(weather.loss);
-            link.doubled = link.doubled.max(weather.duplicate);
-            link.corrupted = link.corrupted.max(weather.corrupt);
-            link.broken = link.broken.max(weather.truncate);
+        What::Weather(faults) => {
+            link.delay = Span(link.delay.0.max(faults.delay));
+            link.lost = link.lost.max(faults.loss);
+            link.doubled = link.doubled.max(faults.duplicate);
+            link.corrupted = link.corrupted.max(faults.corrupt);
+            link.broken = link.broken.max(faults.truncate);
         }
     }
 }
@@ -77,12 +77,12 @@ mod tests {
 
     #[test]
     fn a_node_does_what_is_to_happen_to_what_it_sends() {
-        let weather = |loss, delay| What::Weather(Weather { loss, delay, ..Weather::default() });
+        let unreliable = |loss, delay| What::Weather(Weather { loss, delay, ..Weather::default() });
         let links = BTreeSet::from([link(1, 2), link(2, 1)]);
         let client = (Endpoint::Client(3), Endpoint::Node(NodeId(1)));
         let rules = [
-            Rule { number: 1, links: links.clone(), what: weather(10, 500) },
-            Rule { number: 2, links, what: weather(40, 0) },
+            Rule { number: 1, links: links.clone(), what: unreliable(10, 500) },
+            Rule { number: 2, links, what: unreliable(40, 0) },
             Rule { number: 3, links: BTreeSet::from([link(3, 1), client]), what: What::Cut },
         ];
         let to_second = LinkFaults { to: NodeId(2), lost: 40, delay: Span(500), ..LinkFaults::default() };
